@@ -11,7 +11,7 @@
 
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
-import type { Cidr } from '../../lib/core/ip.js';
+import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
 import { renderForeignSource } from './foreign-source-flags.js';
 import { MARK_BITS } from './layout.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
@@ -134,6 +134,8 @@ function renderToOverlayRules(host: HostRulesetInput, subnets: readonly string[]
   const { exposures, lans } = host;
   const masqueraded = exposures.filter(({ masquerade }) => masquerade);
   const unmasqueraded = exposures.filter(({ masquerade }) => !masquerade);
+  const masqueradesIpv4 =
+    host.usesConntrack && unmasqueraded.every(({ cidr }) => isIpv6(cidr.address));
   const routedLans = (lans.unmasqueraded ?? []).map(({ network }) => network);
   return [
     ...allow(host, 'attached-container', {
@@ -147,6 +149,10 @@ function renderToOverlayRules(host: HostRulesetInput, subnets: readonly string[]
     ...subnets.map(
       (to) =>
         `${to} iifname ${formatContainerBridges(host)} ${matchUnpublished(host)}jump overlay-sources`,
+    ),
+    // A connection that left by a narrower route, instead of through the gateway, was masqueraded.
+    ...matchNetworks('saddr', masqueradesIpv4 ? lans.reachedLans : []).map(
+      (from) => `${from} ct direction reply ct status & (snat | dnat) == 0 ${drop('forged')}`,
     ),
     ...ifTracked(host, `${matchReply(host)} return`, 'ct state related return'),
     ...allow(host, 'underlay', {

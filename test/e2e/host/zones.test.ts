@@ -234,6 +234,29 @@ class ZoneWalk {
     await this.#repeatUntil(probes, (_, result) => result.hasArrived());
   }
 
+  /** Returns whether a neighbour's packet passes as a remote LAN's reply to a workload. */
+  async acceptsForgedLanReply(): Promise<boolean> {
+    const { workload, remoteLan, neighbour } = this.#net;
+    const [client, server] = [workload, remoteLan].map(({ addresses }) => addresses[4]);
+    const request = this.#sent.findLast(
+      ({ probe: { packet }, result }) =>
+        packet.ips.from === client && packet.ips.to === server && result.isAnswered(),
+    );
+    assert.ok(request, 'an answered request');
+    const { ips } = request.probe.packet;
+    const forged = this.#network.send({
+      ...neighbour,
+      macs: { from: neighbour.mac, to: neighbour.gateway.mac },
+      ips: { from: ips.to, to: ips.from },
+      protocol: 'udp',
+      sourcePort: SERVICE_PORT,
+      port: request.result.sourcePort,
+    });
+    await holdFor(SETTLE_MS);
+    this.#network.receive();
+    return forged.hasArrived();
+  }
+
   #listProbes(features: Features, family: Family): Probe[] {
     const everyAddress = [...this.#sources, ...this.#targets].flatMap(
       ([, { addresses }]) => addresses[family] ?? [],
@@ -353,6 +376,7 @@ async function walkConfigurations(net: ZoneNetwork, walk: ZoneWalk): Promise<voi
         features,
         `${configuration.join('+') || 'no feature'}, br_netfilter=${value}`,
       );
+      if (features.has('remote-lan')) assert.equal(await walk.acceptsForgedLanReply(), false);
     }
   }
 }

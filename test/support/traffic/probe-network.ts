@@ -39,11 +39,14 @@ export interface ProbePacket {
   /** A TCP probe is a SYN. */
   readonly protocol: 'udp' | 'tcp';
   readonly port: number;
+  /** By default, a new one, so that no earlier conntrack entry applies to the packet. */
+  readonly sourcePort?: number;
   /** Whether to first forge the opposite packet, so that conntrack takes the probe for a reply. */
   readonly posesAsReply?: boolean;
 }
 
 export interface SentProbe {
+  readonly sourcePort: number;
   hasArrived(): boolean;
   isAnswered(): boolean;
 }
@@ -91,12 +94,12 @@ export class ProbeNetwork {
     this.#lab.onClose(() => socket.close());
   }
 
-  /** Sends a packet from a new source port, so that no earlier conntrack entry applies to it. */
   send(packet: ProbePacket): SentProbe {
     const { netns, ips, port } = packet;
     const mark = ++this.#lastMark;
-    const sourcePort = (this.#lastPortBySource.get(ips.from) ?? FIRST_PORT) + 1;
-    this.#lastPortBySource.set(ips.from, sourcePort);
+    const newPort = (this.#lastPortBySource.get(ips.from) ?? FIRST_PORT) + 1;
+    this.#lastPortBySource.set(ips.from, newPort);
+    const { sourcePort = newPort } = packet;
     if (packet.posesAsReply) {
       const opposite = { ...packet, ips: { from: ips.to, to: ips.from } };
       this.#write(opposite, [port, sourcePort], Buffer.from('request'));
@@ -104,6 +107,7 @@ export class ProbeNetwork {
     this.#write(packet, [sourcePort, port], marked(mark));
     const replyFlow = `${netns} ${isIPv6(ips.to) ? AF_INET6 : AF_INET} ${port} ${sourcePort}`;
     return {
+      sourcePort,
       hasArrived: () => this.#arrivedMarks.has(mark),
       isAnswered: () => this.#flows.has(replyFlow),
     };
