@@ -97,6 +97,8 @@ export interface AllowRuleCompilerInput {
   /** The interface indexes of the bridges that connect to a physical network. */
   readonly lanBridgeIndexes: readonly number[];
   readonly ports: readonly BridgePort[];
+  /** The interface indexes of the ports of the host's other bridges. */
+  readonly otherPorts: readonly number[];
   /** The VMs that have an address from this host, including VMs that are shut down. */
   readonly vms: readonly AllowRuleIdentity[];
   /** The addresses on any host that are protected under a former name. */
@@ -216,6 +218,7 @@ export function compileAllowTables(
   const portSets = {
     ...sets,
     ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, all, state)]),
+    ...addressSets('overlay-sources', sourceAddresses.filter(state.isOverlayAddress)),
     ...addressSets('vms', [
       ...state.vms.flatMap(({ addresses }) => addresses),
       ...namedTargets.flatMap((to) => remoteVmAddresses(to, all, state)),
@@ -564,6 +567,10 @@ function portTable(
         declaration: 'type iface_index;',
         elements: known.map(({ index }) => `${toIndexKey(index)}`),
       },
+      elsewhere: {
+        declaration: 'type iface_index;',
+        elements: state.otherPorts.map((index) => `${toIndexKey(index)}`),
+      },
       ports: { declaration: 'type iface_index : verdict;', elements: verdicts },
     },
     chains: {
@@ -595,6 +602,18 @@ function portTable(
           `meta priority set ${VERIFIED} accept`,
         ],
       },
+      // A port that the router has not seen may be a VM's on the overlay bridge, which not every
+      // kernel can tell. It keeps its traffic, but cannot pose as a rule's source in the overlay.
+      'from-unlisted': {
+        rules: [
+          `${IIF} == @elsewhere accept`,
+          ...perFamily(
+            (ip, f) => `${matchProtocol(ip)} ${ip} saddr @overlay-sources${f} goto spoofed`,
+          ),
+          `${HAS_STACKED_PRIORITY_TAG} ${drop('unfiltered')}`,
+          `${matchProtocol('arp')} arp saddr ip @overlay-sources4 ${drop('forged')}`,
+        ],
+      },
       'routed-source': {
         rules: [...routed.fromGateways, `${isOtherBridge} accept`, 'goto spoofed'],
       },
@@ -607,7 +626,7 @@ function portTable(
             (ip, f) =>
               `${matchProtocol(ip)} ${IIF} . ${ip} saddr @port-addresses${f} meta priority set ${VERIFIED} accept`,
           ),
-          `${isOtherBridge} accept`,
+          `${isOtherBridge} goto from-unlisted`,
           `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
           'meta priority set none',
           ...perFamily((ip, f) => `${matchProtocol(ip)} ${ip} saddr @protected${f} goto spoofed`),

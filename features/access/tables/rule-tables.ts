@@ -106,6 +106,9 @@ export class RuleTables {
       bridge: config.bridge,
       dnsPort: config.dns?.listen.clientPort ?? null,
       ...found,
+      otherPorts: allLinks.flatMap(({ master, index }) =>
+        master === null || master === config.bridge ? [] : index,
+      ),
       hostIdentity: network && {
         addresses: hostAddresses,
         labels: this.#ruleNames.localNames.hostLabels,

@@ -11,6 +11,8 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
 import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
@@ -18,7 +20,14 @@ import { switchedHosts } from '../../support/lab/topologies.js';
 import { VirtualMachine } from '../../support/lab/virtual-machine.js';
 import { runSync } from '../../support/shell.js';
 import { searchSize } from '../../support/thoroughness.js';
-import { BROADCAST } from '../../support/traffic/frames.js';
+import {
+  BROADCAST,
+  EtherType,
+  ethernet,
+  ipv4,
+  Protocol,
+  udp,
+} from '../../support/traffic/frames.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
@@ -259,6 +268,30 @@ e2e('allow rules apply to a VM that starts while the router is down', [], async 
   await holdFor(200);
   stopFlood();
   assert.deepEqual([...db.heard], ['started']);
+});
+
+e2e("a VM that starts while the router is down cannot pose as a rule's source", [], async (lab) => {
+  const [host] = switchedHosts(lab, 1).hosts as [Host];
+  await startNamed([host], { password: PASSWORD });
+  const web = await Member.attach(host, ['web']);
+  const db = await Member.attach(host, ['db'], [PORT]);
+  const open = await Member.attach(host, ['open'], [PORT]);
+  await changeRule(host, 'web db');
+  await host.stopRouter();
+  const machine = new VirtualMachine(host, 'vm', 1);
+  const send = (source: string, to: Member, text: string): void => {
+    const ips = { from: source, to: to.ipv4 };
+    const packet = ipv4(ips, Protocol.udp, udp(ips, [999, PORT], Buffer.from(text)));
+    const frame = ethernet({ from: machine.mac, to: to.mac }, EtherType.ipv4, packet);
+    withNetns(`/run/netns/${machine.netns}`, () => sendFrame('eth0', frame));
+  };
+  await waitFor("the VM's own datagram", 10_000, () => {
+    send(web.ipv4, db, 'forged');
+    send(DB, open, 'own');
+    return open.heard.has('own');
+  });
+  await waitForDelivery(web, db, db.ipv4, 'allowed');
+  assert.deepEqual([...db.heard], ['allowed']);
 });
 
 e2e('tables that a saved ruleset restores at boot are deleted', [], async (lab) => {

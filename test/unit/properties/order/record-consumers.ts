@@ -264,6 +264,7 @@ const rules: Consumer = {
         ports: [{ ...port, kind: 'workload' }],
         hostAddresses: [],
         lanBridgeIndexes: [],
+        otherPorts: [],
         formerTargets: tracker.listFormerNames().map(({ address }) => address),
       }).map(({ chains, sets }) => ({
         chains,
