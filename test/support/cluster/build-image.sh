@@ -44,6 +44,7 @@ unpack() { mkdir -p "$2" && tar -xzf "$(npm pack --silent "$1")" -C "$2" --strip
 
 # Like the real image, this one has no git, Python or compiler.
 fill_node() {
+  buildah run --isolation chroot "$container" sh -c 'apt-get update && apt-get install --yes libatomic1'
   unpack "node-linux-$(node -p process.arch)@${1%%-*}" "$root/usr/local"
   unpack npm@11 "$root/usr/local/lib/node_modules/npm"
   ln -s ../lib/node_modules/npm/bin/npm-cli.js "$root/usr/local/bin/npm"
