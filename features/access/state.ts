@@ -38,6 +38,8 @@ export type FormerName = z.infer<typeof formerNameSchema>;
 const ruleNamesSchema = z.object({
   /** The `weave dns-add` records that lead to a target, oldest first. */
   records: z.array(savedRecordSchema).default([]),
+  /** The saved records of removed hosts. They allow nothing, and keep their addresses closed. */
+  closed: z.array(staticRecordSchema).default([]),
   /** The saved records that an operator deleted on this host. */
   deletions: z.array(staticRecordSchema).default([]),
   /** The names under which this host is protected. */

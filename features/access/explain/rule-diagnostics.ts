@@ -95,7 +95,7 @@ export class RuleDiagnostics {
     const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
     if (exemption !== null && usesNames) {
       return [
-        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, which may leave their addresses open; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
+        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, whose addresses then refuse all clients; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
       ];
     }
     return names.describeRemoval(hosts, rules);
@@ -180,7 +180,9 @@ export class RuleDiagnostics {
         ? [`allowed by the rule ${formatAllowRule(allowing)}`]
         : isAllowed
           ? [`${name} has no rules, so it accepts all traffic`]
-          : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
+          : rules.length === 0
+            ? [`${service} is refused: ${name} accepts nothing; 'weave allow' shows why`]
+            : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];
     const unenforced = faults.listUnenforcingHosts();
     if (!isAllowed && unenforced.length > 0)
       lines.push(`not enforced on: ${unenforced.join(', ')}`);

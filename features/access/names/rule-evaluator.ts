@@ -60,6 +60,12 @@ const GUEST_NAME_PENALTY = 0.5;
 /** The rank of a DNS record that never selects a target. */
 export const UNTRUSTED_NAME_RANK = Number.POSITIVE_INFINITY;
 
+/**
+ * The target for the addresses that only a removed host had named. It has no rule, so it accepts
+ * nothing, and every other target outranks it.
+ */
+export const CLOSED_TARGET = { name: 'a name of a removed host', rank: Number.MAX_VALUE };
+
 interface TargetMatch {
   readonly target: string;
   readonly rank: number;
@@ -121,7 +127,8 @@ export class RuleEvaluator {
   ) {
     this.#policy = policy;
     this.rules = rules;
-    this.targets = [...new Set(rules.map(({ to }) => to))];
+    const closed = policy.savedRecordsOf(CLOSED_TARGET.name).length > 0 ? [CLOSED_TARGET.name] : [];
+    this.targets = [...new Set(rules.map(({ to }) => to)), ...closed];
     this.namedSources = listRuleNames(rules, ['from']);
     this.namedTargets = this.targets.filter(isNamedEndpoint);
     this.deniesAll = this.targets.includes(EVERY_TARGET);
@@ -247,6 +254,7 @@ export class RuleEvaluator {
     const best = all.reduce((lowest, { rank }) => Math.min(lowest, rank), UNTRUSTED_NAME_RANK);
     const applied = new Set(all.flatMap(({ target, rank }) => (rank === best ? target : [])));
     const ignored = new Set(all.flatMap(({ target }) => (applied.has(target) ? [] : target)));
+    ignored.delete(CLOSED_TARGET.name);
     return { applied, ignored };
   }
 
@@ -281,6 +289,12 @@ export class RuleEvaluator {
   addressesOf(entries: readonly DnsNameEntry[]): Ip[] {
     const ofEntry = addressesByEntry(this.#derivedIpv6);
     return [...new Set(entries.flatMap((entry) => ofEntry(entry)))];
+  }
+
+  /** Returns a saved record's address, or the addresses that its CNAME leads to. */
+  addressesOfRecord({ data }: { readonly data: string }): Ip[] {
+    const address = parseIpOrNull(data);
+    return address === null ? this.addressesOf(this.entriesOf(data)) : [address];
   }
 
   /**
@@ -360,7 +374,7 @@ export class RuleEvaluator {
         (ports === null ||
           (ports.protocol === protocol && ports.first <= port && port <= ports.last)),
     );
-    return { rules, allowing, isAllowed: rules.length === 0 || allowing !== undefined };
+    return { rules, allowing, isAllowed: targets.length === 0 || allowing !== undefined };
   }
 
   /**

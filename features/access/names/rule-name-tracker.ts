@@ -1,10 +1,11 @@
 /**
  * Saves what the DNS names in access rules resolve to, so that a rule keeps protecting its target
- * even if the DNS record disappears. Protection ends only when an operator removes the rule or the
- * name's publisher, or runs `weave dns-remove`. The state is saved in `state.json`.
+ * even if the DNS record disappears. Protection ends only when an operator removes the rule, or
+ * runs `weave dns-remove`. The state is saved in `state.json`.
  *
  *   target-record-trust.ts   names from `weave dns-add`, which apply while their publisher is
  *                            offline
+ *   closed-records.ts        those names, once their publisher has been removed
  *   local-name-tracker.ts    the names of this host, its workloads and its VMs
  *   source-name-owners.ts    the holders of the names that rules grant access to
  *
@@ -45,8 +46,15 @@ import {
   type StaticRecord,
   savedRecordSchema,
 } from '../state.js';
+import {
+  describeClosedRecord,
+  isClosedEntry,
+  isSuperseded,
+  toClosedEntry,
+} from './closed-records.js';
 import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
 import {
+  CLOSED_TARGET,
   type DnsNameLookup,
   type DnsRecordTrustPolicy,
   OWN_NAME_RANK,
@@ -124,7 +132,7 @@ export class RuleNameTracker {
   /** The problems with names, as of the last call to `update`. */
   get problems(): readonly Problem[] {
     if (this.#network === null) return [];
-    const { local, sources, records } = this.#state;
+    const { local, sources, records, closed } = this.#state;
     return removeDuplicateProblems([
       ...local.warnings.map((warning) => describeRuleNameWarning(warning, this.#names.domain)),
       ...sources.warnings,
@@ -132,6 +140,7 @@ export class RuleNameTracker {
         .list()
         .toSorted((a, b) => a.origin - b.origin)
         .flatMap((record) => this.#describeIfUnpublished(record) ?? []),
+      ...closed.map((record) => describeClosedRecord(record, this.#names.domain)),
     ])
       .sort((a, b) => (identifyProblem(a) < identifyProblem(b) ? -1 : 1))
       .slice(0, MAX_WARNINGS);
@@ -191,6 +200,10 @@ export class RuleNameTracker {
     const { local, sources } = this.#state;
     this.#lookedUp.clear();
     this.#updateRecords(rules, this.#network);
+    if (this.#state.closed.length > 0) {
+      const current = this.createEvaluator(rules, 'enforce');
+      this.#state.closed = this.#state.closed.filter((record) => !isSuperseded(record, current));
+    }
     const evaluator = this.createEvaluator(rules, 'enforce');
     local.update(subjects, { table: names.table, domain: names.domain, evaluator, publishers });
     sources.update(evaluator, this.#names);
@@ -236,7 +249,7 @@ export class RuleNameTracker {
       (hostname === undefined || stripDnsDomain(hostname, domain) === name) &&
       (id === containerId || (isAnyHolder && (data === undefined || values.includes(data))));
     const isReleased = state.local.release(matches);
-    const deleted = state.records.list().filter((saved) => {
+    const deleted = [...state.records.list(), ...state.closed].filter((saved) => {
       // Saved records have no container ID, so look it up in the matching DNS table entries.
       const ids = this.#findLive(saved).map((entry) => entry.containerId);
       const isHolder = isAnyHolder || ids.includes(containerId);
@@ -289,12 +302,10 @@ export class RuleNameTracker {
   describeRemoval(hosts: ReadonlySet<PeerName>, rules: readonly AllowRule[]): string[] {
     const evaluator = this.createEvaluator(rules, 'predict');
     // An outranked name has no effect, and adopting it could complete the publisher's attack.
-    const isOutranked = ({ name, data }: SavedRecord): boolean => {
-      const address = parseIpOrNull(data);
-      const addresses =
-        address === null ? evaluator.addressesOf(evaluator.entriesOf(data)) : [address];
+    const isOutranked = (record: SavedRecord): boolean => {
+      const addresses = evaluator.addressesOfRecord(record);
       const { applied, ignored } = evaluator.match({ addresses, labels: [] });
-      const targets = evaluator.targetsNamed(name);
+      const targets = evaluator.targetsNamed(record.name);
       return targets.some((to) => ignored.has(to)) && !targets.some((to) => applied.has(to));
     };
     const { records } = this.#state;
@@ -307,7 +318,7 @@ export class RuleNameTracker {
       )
       .map(
         (record) =>
-          `the rules for ${record.name} will stop applying to ${record.data}, which may leave it open; if that name is legitimate, first run '${formatDnsCommand('add', record, this.#names.domain)}' on this host`,
+          `${record.data} will refuse the clients that the rules for ${record.name} allow; if that name is legitimate, first run '${formatDnsCommand('add', record, this.#names.domain)}' on this host`,
       );
     const reserved = this.#state.sources.state
       .filter(([, owner]) => owner !== null && hosts.has(owner))
@@ -357,19 +368,22 @@ export class RuleNameTracker {
 
   #createPolicy(): DnsRecordTrustPolicy {
     const names = this.#names;
+    const self = this.#network?.publishers.self;
     return {
       rankOf: (entry, address) => {
-        if (entry.origin !== this.#network?.publishers.self || isSavedCopy(entry))
-          return this.#rankAsRemote(entry, address);
+        if (isClosedEntry(entry)) return CLOSED_TARGET.rank;
+        if (entry.origin !== self || isSavedCopy(entry)) return this.#rankAsRemote(entry, address);
         // Ignore this host's own DNS record, because local-name-tracker.ts handles its hostname.
         return entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID
           ? UNTRUSTED_NAME_RANK
           : OWN_NAME_RANK;
       },
       savedRecordsOf: (name) =>
-        this.#state.records
-          .findByName(name)
-          .map((record) => ({ ...toNameEntry(record, names.domain), isSavedCopy: true })),
+        name === CLOSED_TARGET.name && self !== undefined
+          ? this.#state.closed.map((record) => toClosedEntry(record, self, names.domain))
+          : this.#state.records
+              .findByName(name)
+              .map((record) => ({ ...toNameEntry(record, names.domain), isSavedCopy: true })),
       sourceRecordsOf: (name) => this.#state.sources.recordsOf(name, names),
     };
   }
@@ -387,6 +401,7 @@ export class RuleNameTracker {
         ...former.filter((formerName) => formerName.name === name).map(({ entry }) => entry),
       ],
       rankOf: (entry, address) => {
+        if (isClosedEntry(entry)) return CLOSED_TARGET.rank;
         if (former.some((formerName) => formerName.entry === entry)) return OWN_NAME_RANK;
         if (this.#guessEnforcers(address).includes(entry.origin))
           return isSavedCopy(entry) ? this.#rankAsRemote(entry, address) : OWN_NAME_RANK;
@@ -470,20 +485,26 @@ export class RuleNameTracker {
       if (deleted === undefined) continue;
       deletersByRecord.set(keyOf(deleted), [...(deletersByRecord.get(keyOf(deleted)) ?? []), host]);
     }
-    const isDeleted = (record: SavedRecord): boolean =>
+    const isDeleted = (record: StaticRecord & Pick<SavedRecord, 'scope'>): boolean =>
       (deletersByRecord.get(keyOf(record)) ?? []).some(
         (host) => host === self || hasRole(host, record.scope),
       ) && !this.#isVouchedFor(record);
-    const hasEnded = (record: SavedRecord): boolean =>
-      isDeleted(record) ||
+    const isFromRemovedHost = (record: SavedRecord): boolean =>
       sourcesOf(record).some(({ origin, keyId }) => origin !== self && isRemoved(origin, keyId));
+    const ended = state.records.list().filter(isFromRemovedHost);
+    const closed = new Map([...state.closed, ...ended].map((record) => [keyOf(record), record]));
+    state.closed = [...closed.values()]
+      .map(({ name, data }) => ({ name, data }))
+      .filter((record) => !isDeleted({ ...record, scope: parseIpOrNull(record.data) }));
     const relayed = notices.flatMap(({ host, saved }) =>
       saved !== undefined && hasRole(host, saved.scope) && isWithinScope(saved)
         ? { ...saved, relay: { origin: host, keyId: keyIdOf(host) } }
         : [],
     );
     state.records = new SavedRecords(
-      [...state.records.list(), ...relayed].filter((record) => !hasEnded(record)),
+      [...state.records.list(), ...relayed].filter(
+        (record) => !isDeleted(record) && !isFromRemovedHost(record),
+      ),
     );
 
     // Resolve every rule target, and collect the trusted `weave dns-add` records in order to save
@@ -531,6 +552,7 @@ export class RuleNameTracker {
     // Keep each deletion for as long as a rule refers to the name, so that hosts that are offline
     // now can still learn of it.
     state.deletions = state.deletions.filter(isUsed);
+    state.closed = state.closed.filter(isUsed).slice(0, MAX_SAVED_RECORDS);
   }
 
   #updateLastHosts(evaluator: RuleEvaluator, { gatewaysOf, isRemoved }: PublisherCheck): void {
@@ -593,9 +615,10 @@ export class RuleNameTracker {
 
   #save(): void {
     const { store } = this.#context;
-    const { records, deletions, local, sources, lastHosts } = this.#state;
+    const { records, closed, deletions, local, sources, lastHosts } = this.#state;
     const ruleNames = {
       records: [...records.list()],
+      closed,
       deletions,
       ...local.state,
       sourceOwners: sources.state,
@@ -636,6 +659,7 @@ const NO_NAMES = { table: new DnsNameTable(), domain: 'invalid.' };
 
 const load = (saved: RuleNamesState) => ({
   records: new SavedRecords(saved.records),
+  closed: saved.closed,
   deletions: saved.deletions,
   local: new LocalNameTracker(saved),
   sources: new SourceNameOwners(saved.sourceOwners),

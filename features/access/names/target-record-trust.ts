@@ -11,7 +11,8 @@
  * Rules for a name from `weave dns-add` must keep applying even if the host that published the name
  * stops or loses its role. Every host therefore saves the records that it has accepted, and admins
  * and gateways relay them to hosts that missed them. A saved record is deleted by
- * `weave dns-remove`, when no rule refers to its name, or when its publisher or relay is removed.
+ * `weave dns-remove`, or when no rule refers to its name. If its publisher or relay is removed, it
+ * passes to closed-records.ts.
  */
 
 import type { DnsNameEntry } from '../../../dns/name-entry.js';

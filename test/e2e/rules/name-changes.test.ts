@@ -186,14 +186,19 @@ e2e(
         await waitForOutput(h4, 'allow', /access rules for printer\S* still apply/);
         targets['printer behind h4'] = { sockets: printer, address: PRINTER, mac: lateGatewayMac };
       },
-      'the publisher is removed, after an admin has adopted its names as advised': async () => {
+      'the publisher is removed, and an admin then adopts its names as advised': async () => {
         const preview = await h1.weave('remove', 'host3');
         const commands = [
           ...(preview.stdout + preview.stderr).matchAll(/'weave (dns-add [^']+)'/g),
         ];
         assert.equal(commands.length, 3);
-        for (const [, command = ''] of commands) await h1.weaveOk(...command.split(' '));
         await h1.weaveOk('remove', '--yes', 'host3');
+        for (const gateway of [h2, h4])
+          await waitForOutput(gateway, 'allow', /192\.168\.1\.\d+ refuses all clients/);
+        const { stdout } = await h1.weave('trace', 'web', cache.ipv4, `${PORT}`);
+        assert.match(stdout, /is refused: \S+ accepts nothing/);
+        await holdFor(600);
+        for (const [, command = ''] of commands) await h1.weaveOk(...command.split(' '));
       },
       'the router restarts with another hostname and DNS domain, and then with the former domain':
         async () => {

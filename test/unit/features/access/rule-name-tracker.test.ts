@@ -15,6 +15,7 @@ import {
 import type { AdminGate } from '../../../../features/access/guards/admin-gate.js';
 import { DenialCounter } from '../../../../features/access/metrics.js';
 import type { LocalNameHolders } from '../../../../features/access/names/local-name-tracker.js';
+import { CLOSED_TARGET } from '../../../../features/access/names/rule-evaluator.js';
 import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.js';
 import { formatCanonicalRule, parseRule } from '../../../../features/access/rules/rule.js';
 import { accessStateSchema, EMPTY_RULE_NAMES } from '../../../../features/access/state.js';
@@ -336,11 +337,64 @@ test('a relayed name ends with the removal of its relay, whichever publisher it 
     const next = new Router(4 as PeerName);
     next.admins.add(SELF);
     next.receiveFrom(before);
-    for (const router of [before.restart(), next]) {
-      router.removed.add(ADMIN);
-      assert.deepEqual(router.targetsAt(DB), []);
-    }
+    const restarted = before.restart();
+    for (const router of [restarted, next]) router.removed.add(ADMIN);
+    assert.deepEqual(restarted.targetsAt(DB), [CLOSED_TARGET.name]);
+    assert.deepEqual(next.targetsAt(DB), []);
   }
+});
+
+/** Returns a restarted router on which a removed admin had published these records. */
+function afterRemoval(records: Record<string, string>): Router {
+  const before = new Router();
+  before.publish(SELF, 'queue', DB, CONTAINER);
+  for (const [name, data] of Object.entries(records)) before.publish(ADMIN, name, data);
+  assert.deepEqual(before.targetsAt(DB), ['public']);
+  before.admins.clear();
+  before.removed.add(ADMIN);
+  before.evaluator();
+  const router = before.restart();
+  router.publish(SELF, 'queue', DB, CONTAINER);
+  return router;
+}
+
+const acceptsClients = (router: Router): boolean =>
+  router
+    .evaluator()
+    .evaluate({ addresses: [DB], labels: [] }, { from: OTHER, protocol: 'TCP', port: 80 })
+    .isAllowed;
+
+test('an address that a removed host had named refuses all clients', () => {
+  for (const records of [{ public: DB }, { public: 'queue' }, { public: 'nas', nas: DB }]) {
+    const router = afterRemoval(records);
+    assert.deepEqual([acceptsClients(router), acceptsClients(router)], [false, false]);
+    assert.match(router.names.listWarnings().join(), /refuses all clients, because the host/);
+  }
+});
+
+const REOPENINGS: Record<string, (router: Router) => unknown> = {
+  'an admin names it again': (router) => router.publish(ADMIN, 'public', DB),
+  'its name is removed': (router) => router.remove('public', DB),
+  'an admin removes its name': (router) =>
+    router.receive(ADMIN, [{ deleted: { name: 'public', data: DB } }]),
+  'its rule is removed': (router) => router.rules.pop(),
+  'a rule selects its own name': (router) => router.rules.push(parseRule('any', 'queue')),
+};
+
+for (const [title, reopen] of Object.entries(REOPENINGS)) {
+  test(`an address that a removed host had named accepts clients once ${title}`, () => {
+    const router = afterRemoval({ public: DB });
+    reopen(router);
+    assert.equal(acceptsClients(router), true);
+    assert.deepEqual(router.names.listWarnings(), []);
+  });
+}
+
+test('a worker cannot open an address that a removed host had named', () => {
+  const router = afterRemoval({ public: DB });
+  router.publish(WORKER, 'public', DB);
+  router.receive(WORKER, [{ deleted: { name: 'public', data: DB } }]);
+  assert.equal(acceptsClients(router), false);
 });
 
 test('a warning from a peer is shown only if it has a known code and valid parameters', () => {
