@@ -216,7 +216,9 @@ export class Machine {
 
   /** Runs a shell command in the machine. */
   sh(command: string): Promise<RunResult> {
-    const argv = ['nsenter', '--target', this.#systemd(), '--all', 'sh', '-c', command];
+    // Build machines often set this variable, which keeps the package from asking its questions.
+    const shell = ['env', '--unset=DEBIAN_FRONTEND', 'sh', '-c', command];
+    const argv = ['nsenter', '--target', this.#systemd(), '--all', ...shell];
     return run(argv, { timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
