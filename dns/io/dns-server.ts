@@ -244,25 +244,27 @@ export class DnsServer {
    * Handles a query and catches internal errors, so that a bug drops one query instead of crashing
    * the router.
    */
-  async handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
+  handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
+    return this.#serveQuery(message, client, this.#deps.clock.nowMs()).catch((error: unknown) =>
+      this.handleFault(error, client),
+    );
+  }
+
+  /** Drops a query that has caused an internal error. */
+  handleFault(error: unknown, client: DnsQueryClient): void {
     const { clock, log } = this.#deps;
-    const startedMs = clock.nowMs();
-    try {
-      await this.#serveQuery(message, client, startedMs);
-    } catch (error) {
-      this.#drop('fault', client);
-      if (!this.#queryLimiter.allowErrorResponse(client.address, startedMs)) return;
-      log.error('failed to handle DNS query', errorFields(error));
-    }
+    this.#drop('fault', client);
+    if (!this.#queryLimiter.allowErrorResponse(client.address, clock.nowMs())) return;
+    log.error('failed to handle DNS query', errorFields(error));
   }
 
   /**
    * Waits until the client may use the main thread for a query. Returns false if the query has been
    * dropped instead.
+   * @param isKnown False for a client that is only a source address, which may be forged.
    */
-  async admitQuery(message: Buffer, client: DnsQueryClient): Promise<boolean> {
+  async admitQuery(message: Buffer, client: DnsQueryClient, isKnown = true): Promise<boolean> {
     const isTooLarge = message.length > MAX_QUERY_BYTES;
-    const isKnown = client.container !== undefined || this.#deps.isKnownClient?.(client.address);
     const queue = isKnown ? this.#queues.known : this.#queues.unknown;
     if (!isTooLarge && (await queue.waitForTurn(client.address))) return true;
     this.#drop(isTooLarge ? 'too-large' : 'flood', client);
@@ -274,7 +276,8 @@ export class DnsServer {
       this.#refuseClient(message, client, startedMs);
       return;
     }
-    if (!(await this.admitQuery(message, client))) return;
+    const isKnown = client.container !== undefined || this.#deps.isKnownClient?.(client.address);
+    if (!(await this.admitQuery(message, client, isKnown === true))) return;
     // A dual-stack socket reports an IPv4 client as ::ffff:a.b.c.d.
     const isIpv4 = /^(::ffff:)?[\d.]+$/.test(client.address);
     const zone =

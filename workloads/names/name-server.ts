@@ -133,6 +133,11 @@ export class NameServer {
     return this.#server.admitQuery(message, client);
   }
 
+  /** See `DnsServer.handleFault`. */
+  handleFault(error: unknown, client: DnsQueryClient): void {
+    this.#server.handleFault(error, client);
+  }
+
   /** Answers a query that arrived on a socket other than the server's own. */
   handleQuery(message: Buffer, client: DnsQueryClient): Promise<void> {
     return this.#server.handleQuery(message, client);

@@ -33,7 +33,7 @@ const ADDRESS_BYTES: Readonly<Record<number, number>> = { 1: 4, 28: 16 };
 
 interface ContainerResolverDeps {
   readonly zone: ContainerZone;
-  readonly server: Pick<DnsServer, 'admitQuery' | 'handleQuery'>;
+  readonly server: Pick<DnsServer, 'admitQuery' | 'handleQuery' | 'handleFault'>;
   /** Whether the container has just joined its network, and the engine will soon identify it. */
   readonly isStarting: () => boolean;
   /** Whether names are about to arrive, because this router or a local container is starting. */
@@ -75,7 +75,10 @@ export class ContainerResolver {
     for (const transport of ['udp', 'tcp'] as const) {
       if (this.#isClosed) break;
       const fd = runInsideNetns(this.#netns, () => openInetSocket(transport, ROUTER_RESOLVER));
-      const serve = (message: Buffer, reply: Reply) => void this.#serve(message, transport, reply);
+      const serve = (message: Buffer, reply: Reply): void => {
+        const client = { address: this.#client, transport, reply };
+        this.#serve(message, client).catch((error) => this.#deps.server.handleFault(error, client));
+      };
       this.#listeners.push(
         transport === 'udp'
           ? await listenForDnsOverUdp(
@@ -103,9 +106,9 @@ export class ContainerResolver {
     await Promise.all(this.#listeners.splice(0).map((listener) => listener.close()));
   }
 
-  async #serve(message: Buffer, transport: DnsTransport, reply: Reply): Promise<void> {
+  async #serve(message: Buffer, client: DnsQueryClient): Promise<void> {
     const { zone, server } = this.#deps;
-    const client = { address: this.#client, transport, reply };
+    const { transport, reply } = client;
     if (!(await server.admitQuery(message, client))) return;
     const parsed = parseDnsQuery(message);
     const name = parsed.kind === 'query' ? parsed.query.name : null;
