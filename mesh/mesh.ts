@@ -748,6 +748,11 @@ export class Mesh {
     this.#shutdownState = 'left';
   }
 
+  /** Keeps the router from announcing a deliberate stop, so that its peers report it as missing. */
+  handleCrash(): void {
+    if (this.#shutdownState === 'stopped') this.#shutdownState = 'here';
+  }
+
   /**
    * Restores the list of neighbours that was saved before the router restarted. Those neighbours
    * are dialled unless they appear in the topology. Call this before `start`.

@@ -104,6 +104,7 @@ class Daemon {
   readonly #scope: Scope;
   /** The Kubernetes integration, or null if this host is not known to be a cluster node. */
   #node: KubernetesNode | null = null;
+  #router: Router | null = null;
   #isHandingOver = false;
 
   /** @param first The configuration without the settings that come from a Kubernetes cluster. */
@@ -161,6 +162,7 @@ class Daemon {
     const env = { clock: systemClock, random: systemRandom, log, health };
     const processEnv = originalArgsAndEnv.env;
     checkStateFiles(config.dbPrefix, log);
+    health.watch(this.#exitReason.watchLastCrash(systemClock));
     this.#exitReason.recordStarting();
     const { loadBootRules } = await import('../host/index.js');
     await loadBootRules(config, log);
@@ -208,6 +210,7 @@ class Daemon {
         hasSuccessor: successor.pid !== null,
       }),
     });
+    this.#router = router;
     this.#scope.add('router', () => router.stop());
     router.on('exit', (fault) => {
       if (fault === null) log.info('stopping the router as requested through the control API');
@@ -258,6 +261,10 @@ class Daemon {
 
   /** Stops the router and exits. `fault` is null if the user has requested the stop. */
   #shutDown(fault: string | null): void {
+    if (fault !== null) {
+      this.#exitReason.handleCrash();
+      this.#router?.handleCrash();
+    }
     setTimeout(() => this.#exit(fault), STOP_TIMEOUT_MS).unref();
     void this.#scope.stop().then(() => this.#exit(fault));
   }

@@ -108,6 +108,11 @@ export class Router extends EventEmitter<RouterEvents> {
     }
   }
 
+  /** Call this before `stop` if the router stops because of a fault. */
+  handleCrash(): void {
+    this.#instance?.context.mesh.handleCrash();
+  }
+
   /** Shuts down cleanly. The bridge, the workloads and their addresses are left in place. */
   stop(): Promise<void> {
     this.#isStopping = true;

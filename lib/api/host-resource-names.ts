@@ -181,6 +181,8 @@ export interface RouterExitRecord {
    * is still running.
    */
   readonly reason: string;
+  /** Whether the router stopped itself because of a fault, as opposed to failing to start. */
+  readonly isCrash?: boolean;
 }
 
 /**

@@ -7,8 +7,13 @@
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resource-names.js';
+import type { Clock } from '../../lib/core/clock.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import type { Problem } from '../../lib/core/problem.js';
+import { ROUTER_CRASHED } from '../problems.js';
 
+/** How long a router reports that its predecessor has crashed. */
+const CRASH_WARNING_MS = 3600_000;
 const KILLED = 'the process was killed or crashed, or the host lost power';
 /**
  * The zero-based index of `starttime` in /proc/PID/stat, counting from the first field after the
@@ -30,9 +35,27 @@ function identify(pid: number): string | null {
 export class ExitReasonRecorder {
   readonly #path: string;
   readonly #processIdentity = identify(process.pid) ?? '';
+  #isCrash = false;
 
   constructor(dbPrefix: string) {
     this.#path = `${dbPrefix}${StateFileName.exitReason}`;
+  }
+
+  /**
+   * Returns a health check that reports the previous router's crash. A supervisor restarts the
+   * router within seconds, so it would otherwise look healthy. Call this before `recordStarting`.
+   */
+  watchLastCrash(clock: Pick<Clock, 'nowMs'>): () => Problem | null {
+    const last = this.#read();
+    if (last?.isCrash !== true) return () => null;
+    const endMs = clock.nowMs() + CRASH_WARNING_MS;
+    const problem = ROUTER_CRASHED.create('router', `the previous router crashed: ${last.reason}`);
+    return () => (clock.nowMs() < endMs ? problem : null);
+  }
+
+  /** Marks the exit that follows as a crash. */
+  handleCrash(): void {
+    this.#isCrash = true;
   }
 
   /**
@@ -62,16 +85,25 @@ export class ExitReasonRecorder {
   }
 
   #isOwnedByOtherProcess(): boolean {
+    const other = this.#read()?.process;
+    if (other === undefined || other === this.#processIdentity) return false;
+    return identify(Number.parseInt(other, 10)) === other;
+  }
+
+  #read(): RouterExitRecord | null {
     try {
-      const { process: other } = JSON.parse(readFileSync(this.#path, 'utf8')) as RouterExitRecord;
-      return other !== this.#processIdentity && identify(Number.parseInt(other, 10)) === other;
+      return JSON.parse(readFileSync(this.#path, 'utf8')) as RouterExitRecord | null;
     } catch {
-      return false;
+      return null;
     }
   }
 
   #write(reason: string): void {
-    const record: RouterExitRecord = { process: this.#processIdentity, reason };
+    const record: RouterExitRecord = {
+      process: this.#processIdentity,
+      reason,
+      isCrash: this.#isCrash,
+    };
     this.#ignoreFileErrors(() => {
       mkdirSync(dirname(this.#path), { recursive: true, mode: 0o700 });
       // Never follow a symlink, because the directory may belong to an unprivileged relay.

@@ -80,6 +80,17 @@ test('a peer that shut down cleanly is not reported as failed for the first hour
   });
 });
 
+test('a peer that stops because it has crashed is reported as failed', () => {
+  forSeeds(915, 2, (random) => {
+    const { network, nodes } = mesh(random, 3);
+    const [first, ...others] = nodes as [SimNode, ...SimNode[]];
+    first.mesh.handleCrash();
+    stop(first);
+    network.run(30 * SECOND);
+    assert.deepEqual(statesOf(seenOf(first, others)), ['fault']);
+  });
+});
+
 test('peers forget a host that permanently leaves the network, even if it had only just restarted', () => {
   forSeeds(905, 20, (random) => {
     const { network, nodes } = mesh(random, 3);

@@ -1,4 +1,4 @@
-/** Tests recording the router's last exit reason when the disk is not writable. */
+/** Tests recording the router's last exit reason, and reporting a crash afterwards. */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -17,4 +17,24 @@ test('the router does not crash if it cannot write its exit reason to disk', (t)
     fault.recordStarting();
     fault.recordExit(null);
   });
+});
+
+test('a crash is reported for an hour, and no other exit is', (t) => {
+  const folder = mkdtempSync(join(tmpdir(), 'fault-'));
+  t.after(() => rmSync(folder, { recursive: true }));
+  let nowMs = 0;
+  const restartAfter = (exit: (recorder: ExitReasonRecorder) => void) => {
+    exit(new ExitReasonRecorder(join(folder, 'db')));
+    return new ExitReasonRecorder(join(folder, 'db')).watchLastCrash({ nowMs: () => nowMs });
+  };
+  const check = restartAfter((recorder) => {
+    recorder.handleCrash();
+    recorder.recordExit('internal error: oops');
+  });
+  assert.match(check()?.message ?? '', /crashed: internal error: oops/);
+  assert.equal(restartAfter((recorder) => recorder.recordRunning())(), null);
+  assert.equal(restartAfter((recorder) => recorder.recordExit('the port is taken'))(), null);
+  assert.equal(restartAfter((recorder) => recorder.recordExit(null))(), null);
+  nowMs = 3600_000;
+  assert.equal(check(), null);
 });
