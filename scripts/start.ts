@@ -115,7 +115,7 @@ function addPurgeAdvice(error: unknown): never {
 async function start(): Promise<number> {
   const [command, ...commandArgs] = args;
   if (command === 'join-token') return await dispatchCommand(COMMANDS, args, () => context);
-  if (!isSwitchOn('check-config', args)) await installService(context.host);
+  const isNew = !isSwitchOn('check-config', args) && (await installService(context.host));
   if (command === 'join') {
     const code = await dispatchCommand(COMMANDS, args, () => context);
     return code === EXIT_CODES.ok ? await printSummary('Weave Net is running.', commandArgs) : code;
@@ -128,7 +128,7 @@ async function start(): Promise<number> {
     .catch((error) => (mayPurge ? addPurgeAdvice(error) : Promise.reject(error)));
   if (outcome === null) return EXIT_CODES.ok;
   await reportConnection();
-  const state = outcome.action === 'none' ? 'already running' : 'running';
+  const state = outcome.action === 'none' && !isNew ? 'already running' : 'running';
   return await printSummary(`Weave Net is ${state}.`, args, outcome.isFounder);
 }
 

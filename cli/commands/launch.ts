@@ -380,6 +380,7 @@ async function finishLaunch(
 ): Promise<RunningRouter> {
   const { host } = context;
   const deadlineMs = host.nowMs() + timeoutMs;
+  const logPlace = launched.pid === null ? "'journalctl -u weave'" : request.logFile;
   for (;;) {
     const exited = launched.logTailIfExited();
     if (exited !== null) {
@@ -400,7 +401,7 @@ async function finishLaunch(
     }
     if (host.nowMs() > deadlineMs) {
       throw new CliCommandError(
-        `the router did not respond within ${timeoutMs / 1000} s; see ${request.logFile}`,
+        `the router did not respond within ${timeoutMs / 1000} s; see ${logPlace}`,
         EXIT_CODES.timeout,
       );
     }

@@ -56,10 +56,13 @@ export function provideNode(cache: string): string {
   }
 }
 
-/** Installs or upgrades the service, unless a package or the user has provided one. */
-export async function installService(host: HostActions): Promise<void> {
+/**
+ * Installs or upgrades the service, unless a package or the user has provided one. Returns whether
+ * it has installed anything.
+ */
+export async function installService(host: HostActions): Promise<boolean> {
   const unit = readServiceUnit();
-  if (unit === null) return;
+  if (unit === null) return false;
   const source = isClone() ? 'This clone' : 'This npm package';
   if (unit.state !== 'missing' && !existsSync(SOURCE_INSTALLATION_DIR))
     console.error(
@@ -67,7 +70,8 @@ export async function installService(host: HostActions): Promise<void> {
     );
   else if (readOrNull(() => accessSync('/usr/lib', constants.W_OK)) === null)
     console.error(`${source} was not installed, because /usr/lib is read-only.`);
-  else await host.withLaunchLock(async () => installFromSource(host.version));
+  else return await host.withLaunchLock(async () => installFromSource(host.version));
+  return false;
 }
 
 /** Adds `weave uninstall` to the installed programs, so that it outlives their source. */
@@ -84,12 +88,12 @@ function addUninstaller(root: string, programs: string): void {
 }
 
 /** Installs this program unless its version is installed, and replaces a running router. */
-function installFromSource(version: string): void {
+function installFromSource(version: string): boolean {
   const root = resolvePackageFile(import.meta.url, '.');
   const tree = `${SOURCE_INSTALLATION_DIR}/new`;
   const installed = readTextOrNull(`${PACKAGE_HOME}/lib/dist/version`)?.trim();
   // The tree remains after an interrupted installation.
-  if (installed === version && !existsSync(tree)) return;
+  if (installed === version && !existsSync(tree)) return false;
   rmSync(tree, { recursive: true, force: true });
   const [programs, cache] = [tree + PACKAGE_HOME, `${tree}/downloads`];
   try {
@@ -120,4 +124,5 @@ function installFromSource(version: string): void {
     console.log(
       `This copy stays after 'npm rm -g'. To remove it, run '${PACKAGE_HOME}/weave uninstall'.`,
     );
+  return true;
 }
