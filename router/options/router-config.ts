@@ -341,13 +341,14 @@ function loadConfig(
     const source = passwordSource(file.settings, env, argv.settings, input);
     // On Kubernetes, a password from the cluster, even an empty one, decides about encryption.
     if (values?.kubernetes === true && source !== null) isMember = false;
+    const known = values && source ? input.readKnownPasswords?.(values['db-prefix']) : undefined;
+    // Until its peers have let it in, the stored password may be the wrong one of two similar ones.
+    const isEntering = peers.length > 0 && (!isMember || known?.isAlone === true);
     const found = readPassword(source, input.readFile, {
       isMember,
-      known: values && source ? input.readKnownPasswords?.(values['db-prefix']) : undefined,
+      known: isEntering && isMember ? undefined : known,
       isForExistingNetwork:
-        values?.kubernetes === true ||
-        earlierNetwork === 'weave-net-2' ||
-        (!isMember && peers.length > 0),
+        values?.kubernetes === true || earlierNetwork === 'weave-net-2' || isEntering,
     });
     password = found.password;
     passwordFile = found.file;

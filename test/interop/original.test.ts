@@ -264,7 +264,8 @@ for (const kinds of [[v3, legacy] as const, [legacy, v3] as const]) {
   interop(`a ${kindName(kinds[1])} peer connects only with the exact password`, async (lab) => {
     const { hosts } = switchedHosts(lab, 2, { kinds });
     const [h1, h2] = hosts as [Host, Host];
-    await h1.startRouter({ password: UNUSUAL_PASSWORD });
+    // A v3 router takes such a password only together with a peer. This one is never reached.
+    await h1.startRouter({ password: UNUSUAL_PASSWORD, peers: [`${h2.address}:9`] });
     await h2.startRouter({ password: UNUSUAL_PASSWORD.trim(), peers: [h1.address] });
     await waitFor('reason', SETTLE_MS, async () =>
       (await h2.connections()).some(({ Info }) => Info.includes('Unable to decrypt TCP msg')),

@@ -74,7 +74,9 @@ const membershipSchema = z.object({
   psk: z.string(),
   configuredCaKey: z.string().nullable(),
   retiredCaKeys: z.array(z.string()),
+  records: z.array(z.string()),
 });
+const neighboursSchema = z.object({ neighbours: z.array(z.unknown()).default([]) });
 
 const peekMembership = (dbPrefix: string): z.infer<typeof membershipSchema> | null =>
   openFile(`${dbPrefix}${StateFileName.members}`, membershipSchema).peek();
@@ -86,6 +88,8 @@ export interface KnownPasswords {
   readonly caKeys: readonly string[];
   /** The network's pre-shared key in hex, which all of its passwords share. It is secret. */
   readonly psk?: string | undefined;
+  /** Whether this host knows no other, and has no signed entry besides its own certificate. */
+  readonly isAlone?: boolean;
 }
 
 /** Reads what the state files say about this host's passwords. No file is changed. */
@@ -94,7 +98,10 @@ export function readKnownPasswords(dbPrefix: string): KnownPasswords {
   const state = peekMembership(dbPrefix);
   const stored = state?.password ? decodeUtf8(fromHex(state.password.text)) : null;
   const caKeys = [state?.caKey, state?.configuredCaKey, ...(state?.retiredCaKeys ?? [])];
+  const hasNoNeighbours = (): boolean =>
+    openFile(dbPrefix + StateFileName.router, neighboursSchema).peek()?.neighbours.length === 0;
   return {
+    isAlone: !grant && stored !== null && state?.records.length === 1 && hasNoNeighbours(),
     text: grant?.password ?? stored,
     caKeys: caKeys.flatMap((key) => key ?? []),
     psk: state?.psk,

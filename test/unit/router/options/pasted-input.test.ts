@@ -124,6 +124,20 @@ test('a network whose password really has such characters keeps its key', (t) =>
   assert.equal(readPassword(t, `${CHOSEN} `, { argv: ['192.0.2.1'] }), `${CHOSEN} `);
 });
 
+test('a host that its peers have never let in can correct its password', (t) => {
+  const argv = ['192.0.2.1'];
+  for (const [tried, corrected] of [
+    ['"open sesame"', 'open sesame'],
+    ['open sesame', '"open sesame"'],
+  ] as const) {
+    const { known } = adminWith(tried);
+    const alone = { ...known, isAlone: true };
+    assert.equal(readPassword(t, corrected, { argv, known: alone }), corrected);
+    assert.equal(readPassword(t, corrected, { argv, known }), tried);
+    assert.equal(readPassword(t, corrected, { known: alone }), tried);
+  }
+});
+
 test('a file that is not UTF-8 is refused with that cause', (t) => {
   for (const option of ['password-file', 'config']) {
     for (const bytes of [Buffer.from('\ufeffa: b', 'utf16le'), Buffer.from('a: ü', 'latin1')])
