@@ -80,7 +80,8 @@ function installDocker29(): string[] {
   const containerd = buildContainerd();
   if (containerd.length === 0) return [];
   const moby = installFromGoModule('docker-29', [
-    '-tags=exclude_graphdriver_btrfs,no_libnftables',
+    // With Go 1.27, its x/net otherwise lacks a constant that its gRPC uses.
+    '-tags=exclude_graphdriver_btrfs,no_libnftables,http2legacy',
     ...['dockerd', 'docker-proxy'].map(
       (name) => `github.com/moby/moby/v2/cmd/${name}@${MOBY_VERSION}`,
     ),
