@@ -51,7 +51,7 @@ for (const [architecture, triplet] of [
     // Node requires glibc 2.28. Requiring a later version would exclude RHEL 8.
     assert.match(
       await runOk(['dpkg-deb', '--field', deb, 'Depends']),
-      /^libc6 \(>= 2\.28\), libgcc-s1 \(>= [\d.]+\), libstdc\+\+6 \(>= \d+\), iproute2, nftables$/m,
+      /^libatomic1 \(>= 4\.8\), libc6 \(>= 2\.28\), libgcc-s1 \(>= [\d.]+\), libstdc\+\+6 \(>= \d+\), iproute2, nftables$/m,
     );
     const rpm = packageFile('.rpm');
     if (rpm !== undefined) {
