@@ -41,23 +41,24 @@ export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingS
         mark: MARKS.firstPublicationServer + index,
       }),
     ),
-    ...(plan.family === 6 || plan.isExitBlocked ? listFirstLookupRules(plan) : []),
+    ...listFirstLookupRules(plan),
   ]);
   return toSpec(plans, receiving, rules, ({ bridge }) => bridge.index);
 }
 
 /**
  * The kernel looks up a reply's route before nftables can mark the reply, and that lookup fails on
- * a line without IPv6, and while an exit node's routes block the Internet.
+ * a host without a default route, as on a line without IPv6, and while an exit node's routes block
+ * the Internet.
  */
 function listFirstLookupRules(plan: FamilyPlan): RoutingRule[] {
   const { address } = plan;
   if (address === null) return [];
   // A UDP socket that is bound to all addresses has no source address yet.
-  const [priority, unbound] =
-    plan.family === 4 ? [BY_ADDRESS, NO_SOURCE] : [LAST_RESORT, ANY_ADDRESS[6]];
+  const unbound = plan.family === 4 ? NO_SOURCE : ANY_ADDRESS[6];
+  const priority = plan.isExitBlocked ? BY_ADDRESS : LAST_RESORT;
   return plan.received.flatMap((each) => [
-    createPortRule(plan, each, BY_ADDRESS, toHostCidr(address)),
+    createPortRule(plan, each, plan.family === 6 ? BY_ADDRESS : priority, toHostCidr(address)),
     ...(isUdp(each) ? [createPortRule(plan, each, priority, unbound)] : []),
   ]);
 }

@@ -70,6 +70,18 @@ e2e('a publication has one verdict, and brings its own rule', [], async (lab, t)
     );
   };
 
+  await t.test('a home without a default route answers its clients', async () => {
+    const route = (await lab.exec(home.netns, ['ip', 'route', 'show', 'default'])).stdout.trim();
+    await startService('web', '0.0.0.0', 79);
+    assert.equal((await publish(79)).code, 0);
+    const toServer = route.replace('default', SERVER_ADDRESSES[4]);
+    lab.ip(home.netns, [`route add ${toServer}`, 'route del default']);
+    const isReached = await reaches(79);
+    lab.ip(home.netns, [`route add ${route}`, `route del ${toServer}`]);
+    await remove(79);
+    assert.ok(isReached);
+  });
+
   await t.test('a service on 127.0.0.1 is told so', async () => {
     await startService('web', '127.0.0.1', 81);
     assert.match((await publish(81)).stdout, /listens only on 127\.0\.0\.1/);
