@@ -128,8 +128,15 @@ export class Site {
     for (const words of commands) {
       await finishAll(this.#allMachines.map(({ host }) => host.ok(words.join(' '))));
     }
+    await this.#openAdmin('');
     for (const project of this.#application.placedProjects) await this.place(project);
     await this.up(services);
+  }
+
+  /** A deliberate difference: no grant opens the admin's containers on `weave`, so a rule must. */
+  async #openAdmin(option: '' | '--remove'): Promise<void> {
+    if (this.#hasBridges || this.#application.networks.every(({ name }) => name !== WEAVE)) return;
+    await this.machineOf(ADMIN).host.ok(`weave allow ${option} any-worker any-admin`);
   }
 
   /** Signs a project's placement, applies it on each host, and runs the commands that this prints. */
@@ -204,6 +211,7 @@ export class Site {
       }
     });
     await finishAll(removals);
+    await this.#openAdmin('--remove');
   }
 
   idOf(key: string): string | undefined {
