@@ -154,11 +154,13 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   }
 
   #hasHostChanged(): boolean {
-    const { monitor } = this.#deps;
-    return (
-      this.#writer.hasTables &&
-      monitor.changeCount(this.#planner.follows) !== this.#seen?.hostChanges
-    );
+    if (!this.#writer.hasTables) return false;
+    try {
+      return this.#deps.monitor.changeCount(this.#planner.follows) !== this.#seen?.hostChanges;
+    } catch {
+      // The next plan reads the count again, and reports the error if it persists.
+      return true;
+    }
   }
 
   #needsPlan(): boolean {

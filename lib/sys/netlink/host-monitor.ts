@@ -5,7 +5,9 @@
  * The monitor runs while it has a subscriber. At other times it caches nothing, and reports that
  * everything has changed.
  */
+import { setTimeout as delay } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
+import { SysError } from '../../core/errors.js';
 import { waitReadable } from './netlink-event-socket.js';
 import { NftablesEvents, type NftablesTableChange } from './nftables-events.js';
 import { readNftablesGeneration } from './nftables-listing.js';
@@ -30,6 +32,8 @@ type TableListener = (changes: readonly NftablesTableChange[] | null) => void;
 
 /** A pending wait occupies a thread of the thread pool, and can delay the process's exit. */
 const WAIT_MS = 60_000;
+/** The pause after a socket could not be read. */
+const RETRY_MS = 100;
 /** Listing all interfaces is faster than reading more than this many one by one. */
 const MAX_SINGLE_READS = 64;
 
@@ -153,10 +157,7 @@ export class HostMonitor {
 
   #readRouteEvents(): void {
     const events = this.#sockets?.routes.read();
-    if (events === null) {
-      [this.#links, this.#addresses] = [null, null];
-      for (const topic of ['interfaces', 'paths'] as const) this.#noteChange(topic);
-    }
+    if (events === null) this.#forgetInterfaces();
     for (const { subject, linkIndex, affectsPaths } of events ?? []) {
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
@@ -164,6 +165,16 @@ export class HostMonitor {
       this.#noteChange(subject === 'route' ? 'anything' : 'interfaces');
       if (affectsPaths) this.#noteChange('paths');
     }
+  }
+
+  #forgetInterfaces(): void {
+    [this.#links, this.#addresses] = [null, null];
+    for (const topic of ['interfaces', 'paths'] as const) this.#noteChange(topic);
+  }
+
+  #handleLostEvents(): void {
+    this.#forgetInterfaces();
+    for (const listener of [...this.#tableListeners]) listener(null);
   }
 
   #noteChange(topic: HostTopic): void {
@@ -200,8 +211,15 @@ export class HostMonitor {
     while (this.#sockets === sockets) {
       this.#wait = waitReadable([routes.socket, tables.socket], WAIT_MS);
       await this.#wait;
-      this.#readRouteEvents();
-      this.dispatchTableChanges();
+      try {
+        this.#readRouteEvents();
+        this.dispatchTableChanges();
+      } catch (error) {
+        if (!(error instanceof SysError)) throw error;
+        // The socket may still be readable, so retrying immediately would spin.
+        await delay(RETRY_MS);
+        this.#handleLostEvents();
+      }
     }
     process.off('exit', wake);
     for (const { socket } of [routes, tables]) socket.close();
