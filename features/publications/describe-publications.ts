@@ -103,7 +103,10 @@ function explain(
     case 'connected':
     case 'forwarded':
     case 'untested':
-      return { cause: `${target} has not tested it yet` };
+      return say(
+        `${target} has not tested it yet`,
+        `if ${server} runs an earlier version, upgrade it too`,
+      );
     case 'no-outside-path':
       return say(
         `${target} cannot test it from the Internet, and no client has come yet`,

@@ -2,8 +2,8 @@
 import { FAMILIES, type Family, type Ip } from '../../lib/core/ip.js';
 import { type MemberContext, publicAddressOf } from './context.js';
 import { isLoopback, type Listener, selectListenersFor } from './listeners.js';
-import { probePort } from './probe-port.js';
-import { isRange, type Publication } from './publication.js';
+import { type ProbeResult, probePort } from './probe-port.js';
+import { isRange, type Ports, type Publication } from './publication.js';
 import type { PublicationChannel, ServerState } from './publication-channel.js';
 import type { CounterReader, PublicationService } from './publication-service.js';
 import {
@@ -161,7 +161,7 @@ export class PublicationTester {
         const { server } = test.publication;
         const address = publicAddressOf(this.#context, server.host, test.family);
         const device = address && hostDeps.ip.egressDevice(hostDeps.netns.host, address);
-        const result = address && device ? await probePort(address, server.ports) : null;
+        const result = address && device ? await probeTwice(address, server.ports) : null;
         return { test, result, hasOwnLine: result !== null && device !== config.bridge };
       }),
     );
@@ -183,6 +183,15 @@ export class PublicationTester {
       test.finding = judgeOutside({ before, after, hasOwnLine, hasClients }) ?? test.finding;
     }
   }
+}
+
+/**
+ * The server counts only new connections. It misses a probe that happens to have the source port of
+ * an earlier, unanswered one, which conntrack remembers for two minutes.
+ */
+async function probeTwice(address: Ip, ports: Ports): Promise<ProbeResult> {
+  const [first, second] = await Promise.all([probePort(address, ports), probePort(address, ports)]);
+  return first === 'open' ? first : second;
 }
 
 function classifyListeners(all: readonly Listener[], address: Ip): InsideObservations['listener'] {

@@ -72,7 +72,7 @@ e2e('a publication has one verdict, and brings its own rule', [], async (lab, t)
 
   await t.test('a home without a default route answers its clients', async () => {
     const route = (await lab.exec(home.netns, ['ip', 'route', 'show', 'default'])).stdout.trim();
-    await startService('web', '0.0.0.0', 79);
+    await startService('web', '::', 79);
     assert.equal((await publish(79)).code, 0);
     const toServer = route.replace('default', SERVER_ADDRESSES[4]);
     lab.ip(home.netns, [`route add ${toServer}`, 'route del default']);
