@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { e2e, PASSWORD } from '../../support/e2e.js';
 import type { Host } from '../../support/lab/host.js';
-import { startNamed } from '../../support/lab/named-hosts.js';
+import { Member, startNamed } from '../../support/lab/named-hosts.js';
 import { switchedHosts } from '../../support/lab/topologies.js';
 import {
   ADMIN_COMMANDS,
@@ -134,5 +134,7 @@ e2e('a repeated command that needs the names of hosts changes nothing', [], asyn
   lab.hasDns = true;
   const { hosts } = switchedHosts(lab, 2);
   await startNamed(hosts, { password: PASSWORD });
+  // `weave publish` fails unless the port works.
+  Member.of(hosts[1] as Host, [25]);
   for (const line of NAMED_HOST_COMMANDS) await runTwice(hosts[0] as Host, line.split(' '));
 });

@@ -78,7 +78,7 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   const [h1, h2, h3] = hosts;
   const first = stored();
   assert.match(first, /^weave3-/);
-  assert.equal((await h1.report()).Router.ProtocolMinVersion, 2, 'Weave Net 2 is accepted');
+  assert.equal((await h1.report()).Router.ProtocolMinVersion, 3, 'Weave Net 2 is refused');
   const [token = ''] = /weave-\S+/.exec(await h1.weaveOk('join-token')) ?? [];
   const config = `${h3.folder}/empty.yaml`;
   writeFileSync(config, '');
