@@ -97,7 +97,9 @@ export class PortBinder {
 
   start(): void {
     const { hostDeps, scope } = this.#context;
-    const unsubscribe = hostDeps.monitor.subscribe('interfaces', () => void this.poll());
+    // The periodic call reports a failure that persists.
+    const pollNow = (): void => void this.poll().catch(() => {});
+    const unsubscribe = hostDeps.monitor.subscribe('interfaces', pollNow);
     scope.add('Docker ports', () => {
       clearTimeout(this.#timer);
       this.#seenChanges = null;
