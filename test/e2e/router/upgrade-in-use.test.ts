@@ -185,11 +185,9 @@ for (const [title, order] of Object.entries(ORDERS)) {
         await Promise.all(clients.map((client) => client.waitForReply()));
         await host.ok(`rm ${RESTARTING}`);
       }
-      // The home has a public address here, so it cannot test its publication from outside.
       await waitFor('weave doctor to find no faults', SOON_MS, async () => {
         const problems = await Promise.all(hosts.map(problemsOn));
-        const codes = problems.map((list) => list.map(({ code }) => code));
-        assert.deepEqual(codes, [['not-checked'], ['not-checked'], []], JSON.stringify(problems));
+        assert.deepEqual(problems, [[], [], []]);
         return true;
       });
     } catch (error) {
