@@ -195,10 +195,11 @@ test('a Weave Net 2 cluster can be migrated node by node and rolled back', async
     for (const node of cluster.nodes) installLegacyPlugin(node, weaveutil);
     await cluster.apply([legacy]);
     for (const node of cluster.nodes) await replace(node, 'Weave Net 2');
-    const [, command = assert.fail('the guide has no nft command for a node')] =
-      /kubectl debug .*\n +(nft '[^']+')/.exec(MIGRATION_GUIDE) ?? [];
+    const commands = MIGRATION_GUIDE.match(/(?<=kubectl debug .*\\\n +)\S.*/g) ?? [];
+    assert.equal(commands.length, 2);
     for (const node of cluster.nodes) {
-      assert.equal((await node.exec(['sh', '-c', command])).code, 0, command);
+      for (const command of commands)
+        assert.equal((await node.exec(['sh', '-c', command])).code, 0, command);
       const { stdout } = await node.exec(['nft', 'list', 'tables']);
       assert.doesNotMatch(stdout, /weave/);
     }
