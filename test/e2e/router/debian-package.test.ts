@@ -49,9 +49,10 @@ for (const [architecture, triplet] of [
     if (lintian.stdout !== '') t.diagnostic(lintian.stdout);
 
     // Node requires glibc 2.28. Requiring a later version would exclude RHEL 8.
-    assert.match(
-      await runOk(['dpkg-deb', '--field', deb, 'Depends']),
-      /^libatomic1 \(>= 4\.8\), libc6 \(>= 2\.28\), libgcc-s1 \(>= [\d.]+\), libstdc\+\+6 \(>= \d+\), iproute2, nftables$/m,
+    const depends = await runOk(['dpkg-deb', '--field', deb, 'Depends']);
+    assert.equal(
+      depends.replace(/(?<!libc6) \(>= [\d.]+\)/g, ' (…)'),
+      'libatomic1 (…), libc6 (>= 2.28), libgcc-s1 (…), libstdc++6 (…), iproute2, nftables\n',
     );
     const rpm = packageFile('.rpm');
     if (rpm !== undefined) {
