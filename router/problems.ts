@@ -24,12 +24,6 @@ export const UPGRADE_FAILED = defineFault('upgrade-failed', {
   advice: "see 'journalctl -t weave -p err', or reinstall the running version",
 });
 
-export const ROUTER_CRASHED = defineWarning('router-crashed', {
-  meaning: 'The router was restarted within the last hour, because it had crashed.',
-  advice:
-    "report this with the file from 'weave bugreport'; if it recurs after an upgrade, go back",
-});
-
 export const SETTING_NOT_APPLIED = defineWarning('setting-not-applied', {
   meaning:
     'A setting in `weave.yaml` is not in effect: it needs a restart, another source overrides it, or the reload failed.',

@@ -10,7 +10,7 @@ import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resourc
 import type { Clock } from '../../lib/core/clock.js';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
 import type { Problem } from '../../lib/core/problem.js';
-import { ROUTER_CRASHED } from '../problems.js';
+import { OPERATION_FAILED } from '../../lib/core/problems.js';
 
 /** How long a router reports that its predecessor has crashed. */
 const CRASH_WARNING_MS = 3600_000;
@@ -49,7 +49,11 @@ export class ExitReasonRecorder {
     const last = this.#read();
     if (last?.isCrash !== true) return () => null;
     const endMs = clock.nowMs() + CRASH_WARNING_MS;
-    const problem = ROUTER_CRASHED.create('router', `the previous router crashed: ${last.reason}`);
+    const problem = OPERATION_FAILED.create(
+      'router/crash',
+      `the previous router crashed: ${last.reason}`,
+      "report this with the file from 'weave bugreport'; if it recurs after an upgrade, go back",
+    );
     return () => (clock.nowMs() < endMs ? problem : null);
   }
 

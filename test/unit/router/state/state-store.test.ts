@@ -51,6 +51,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     signedRules: { caKey: null, entries: [] },
     ruleNames: {
       records: [],
+      closed: [],
       deletions: [],
       hostNames: [],
       hostLabel: null,
