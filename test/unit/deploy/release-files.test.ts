@@ -57,7 +57,7 @@ test('the verification commands in the release notes accept signed files and rej
   buildRepository(out, version, readFileSync(key.file, 'utf8'));
   await runOk([key.script, out]);
 
-  const commands = notes.match(/^ {4}.*/gm) ?? [];
+  const commands = notes.split('## Verify the files')[1]?.match(/^ {4}.*/gm) ?? [];
   assert.ok(commands.length > 0);
   const verify = (): Promise<number | null> =>
     run(['sh', '-ec', `cd ${out}; ${commands.join('\n')}`]).then(({ code }) => code);
