@@ -50,10 +50,8 @@ function start() {
       vms: [],
       isDetached: () => false,
     });
-    return (
-      names.createEvaluator(rules, 'enforce').targetsOf({ addresses: [ADDRESS], labels: [] })
-        .length > 0
-    );
+    const evaluator = names.createEvaluator(rules, 'enforce');
+    return evaluator.targetsOf({ addresses: [ADDRESS], labels: [] }).includes('db');
   };
   return { world, admin, publisher, observer, rotate, isTarget };
 }
