@@ -237,10 +237,13 @@ class ZoneWalk {
   /** Returns whether a neighbour's packet passes as a remote LAN's reply to a workload. */
   async acceptsForgedLanReply(): Promise<boolean> {
     const { workload, remoteLan, neighbour } = this.#net;
-    const [client, server] = [workload, remoteLan].map(({ addresses }) => addresses[4]);
+    // Other machines forge the workload's address, but only its own requests open a connection.
     const request = this.#sent.findLast(
-      ({ probe: { packet }, result }) =>
-        packet.ips.from === client && packet.ips.to === server && result.isAnswered(),
+      ({ probe: { machine, packet, isAllowed }, result }) =>
+        isAllowed &&
+        machine === workload &&
+        packet.ips.to === remoteLan.addresses[4] &&
+        result.isAnswered(),
     );
     assert.ok(request, 'an answered request');
     const { ips } = request.probe.packet;
