@@ -157,6 +157,7 @@ await build({
     // The router expects its worker script in its own directory.
     { in: 'fastdp/io/data-plane.worker.ts', out: 'router/data-plane.worker' },
     'router/clean-up-main.ts',
+    'router/uninstall-node.ts',
     'cli/activate-package-main.ts',
     'scripts/install.ts',
     'scripts/start.ts',

@@ -3,7 +3,7 @@
  * and koffi's native library are downloaded from the npm registry.
  *
  *   weaver, weave, …  scripts that start the programs
- *   lib/              Node, `dist` and the packages that it needs
+ *   lib/              Node, the bundles and the packages that they load
  */
 
 import {
@@ -11,6 +11,7 @@ import {
   copyFileSync,
   cpSync,
   existsSync,
+  globSync,
   mkdirSync,
   readdirSync,
   readFileSync,
@@ -23,10 +24,13 @@ import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.js';
 import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.js';
 import { fetchNode, fetchPackage } from './fetch-npm-package.js';
-import { BUILD_TOOL, readLockedPackages, writeSbomAndLicences } from './sbom-and-licences.js';
+import {
+  BUILD_TOOL,
+  LICENCE_FILE,
+  readLockedPackages,
+  writeSbomAndLicences,
+} from './sbom-and-licences.js';
 
-/** Matches the files in `dist/` that are only used in development and are not packaged. */
-const FOR_DEVELOPERS = /^(test|bench|scripts|deploy)\b|\.(map|cache)$|^\./;
 /**
  * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched
  * against paths relative to the package directory.
@@ -39,8 +43,6 @@ const NOT_NEEDED = [
   // Skip native builds for the Bare runtime and for musl libc.
   /\.bare$|^musl_/,
 ];
-/** Matches the packages whose code is in the dashboard's bundle. Only their licences are copied. */
-const IN_DASHBOARD_BUNDLE = /^(preact|uplot)$/;
 
 /** Returns a shell script that runs `entry`, a path relative to `dist/`, with the bundled Node. */
 const launcherScript = (entry: string): string => `#!/bin/sh
@@ -49,16 +51,17 @@ exec "$lib/node" "$lib/dist/${entry}" "$@"
 `;
 
 /**
- * Returns the directory of each npm package that is needed at runtime, by name. It follows the
- * dependencies as Node does, because npm may have installed them next to `root` instead of in it.
+ * Returns the directories of `names` and of their dependencies, by name. It follows them as Node
+ * does, because npm may have installed them next to `root` instead of in it.
  */
-function findNeededPackages(root: string): Map<string, string> {
+function findPackages(root: string, names: readonly string[]): Map<string, string> {
   const outermost = new Map<string, string>();
   const directories = new Set([join(root, '.')]);
   for (const directory of directories) {
     const manifest = join(directory, 'package.json');
     const { dependencies, optionalDependencies } = JSON.parse(readFileSync(manifest, 'utf8'));
-    for (const name of Object.keys({ ...dependencies, ...optionalDependencies })) {
+    const declared = Object.keys({ ...dependencies, ...optionalDependencies });
+    for (const name of directory === join(root, '.') ? names : declared) {
       const parent = createRequire(manifest)
         .resolve.paths(`${name}/`)
         ?.find((path) => existsSync(join(path, name)));
@@ -85,24 +88,25 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 }
 
 /**
- * Copies `package.json`, and the parts of `dist` and `node_modules` that are needed at runtime, from
- * the project root to the existing directory `lib`.
+ * Copies `package.json`, the bundles and the packages that they load from the project root to the
+ * existing directory `lib`. Of a package that is inside a bundle, it copies only the licence.
  */
 export function copyRuntimeFiles(root: string, lib: string, architecture: Architecture): void {
   copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
-  const dist = join(root, 'dist');
-  const other = architecture === 'x64' ? 'arm64' : 'x64';
-  const foreign = `aegis/${other}.so`;
-  const isNeeded = (path: string): boolean => !FOR_DEVELOPERS.test(path) && path !== foreign;
-  cpSync(dist, join(lib, 'dist'), {
-    recursive: true,
-    dereference: true,
-    filter: (source) => isNeeded(relative(dist, source)),
-  });
-  for (const [name, from] of findNeededPackages(root)) {
+  const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+  // The npm package lists the bundles. Those in dist/scripts/ only install the others.
+  const bundles = (manifest.files as string[]).filter((file) => /^dist\/(?!scripts\/)/.test(file));
+  for (const file of globSync([...bundles, `dist/aegis/{${architecture}.so,LICENSE}`], {
+    cwd: root,
+  }))
+    cpSync(join(root, file), join(lib, file), { dereference: true });
+  const unbundled = findPackages(root, manifest.unbundledDependencies);
+  for (const [name, from] of findPackages(root, Object.keys(manifest.dependencies))) {
     const to = join(lib, 'node_modules', name);
-    if (IN_DASHBOARD_BUNDLE.test(name)) cpSync(join(from, 'LICENSE'), join(to, 'LICENSE'));
-    else copyPackage(from, to, architecture);
+    if (unbundled.has(name)) copyPackage(from, to, architecture);
+    else
+      for (const licence of readdirSync(from).filter((file) => LICENCE_FILE.test(file)))
+        cpSync(join(from, licence), join(to, licence), { dereference: true });
   }
 }
 

@@ -10,7 +10,7 @@ import { type Architecture, NODE_RUNTIME } from './executables.js';
 
 export const SBOM_AND_LICENCE_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
 
-const LICENCE_FILE = /^(licen[cs]e|copying|notice)/i;
+export const LICENCE_FILE = /^(licen[cs]e|copying|notice)/i;
 /** The Python package that provides the source of libaegis. */
 const CIPHER = 'pyaegis';
 /** esbuild is needed only when running from a source checkout, and is not packaged. */

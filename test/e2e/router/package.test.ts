@@ -4,7 +4,7 @@
  * @tools aegis binutils cross-compiler qemu-aarch64
  */
 import assert from 'node:assert/strict';
-import { existsSync, symlinkSync } from 'node:fs';
+import { cpSync, existsSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -34,6 +34,10 @@ function build(out: string, architecture: string): Promise<RunResult> {
   const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
   return run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
 }
+
+/** Adds the loaders of the native libraries, which a package has only inside its bundles. */
+const addLoaders = (lib: string): void =>
+  cpSync(join(BUILD, '../../../lib'), join(lib, 'dist/lib'), { recursive: true });
 
 /** Libraries from Debian's cross toolchain, which QEMU needs to run arm64 binaries on x64. */
 const ARM64_LIBRARIES = '/usr/aarch64-linux-gnu';
@@ -80,6 +84,7 @@ e2e(
     const asked = await run(plugin, { env: { ...BARE, CNI_COMMAND: 'VERSION' } });
     assert.match(asked.stdout, /"supportedVersions"/, asked.stderr);
     // The native libraries still load after they have been stripped.
+    addLoaders(lib);
     const print = `
     const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
     const { loadSodiumNativeSecretbox } = await import('${lib}/dist/lib/sys/crypto/secretbox.js');
@@ -122,6 +127,7 @@ e2e(
     }
     // The loader falls back to node:crypto if a library's output differs, so this also verifies the
     // ciphers.
+    addLoaders(lib);
     const print = `
     const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
     const { loadAegisBackend } = await import('${lib}/dist/lib/sys/crypto/aegis.js');

@@ -1,7 +1,7 @@
 /** Checks the properties of the bundles that keep memory use and startup time low. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
+import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Script } from 'node:vm';
@@ -37,6 +37,19 @@ for (const bundle of CACHED_BUNDLES) {
     assert.equal(script.cachedDataRejected, false);
   });
 }
+
+test('an installation has every npm package that a bundle loads', () => {
+  const read = (file: string): string => readFileSync(join(projectRoot, file), 'utf8');
+  const { files, dependencies, unbundledDependencies } = JSON.parse(read('package.json'));
+  const bundles = globSync(files, { cwd: projectRoot }).filter((file) => /^dist.*js$/.test(file));
+  // esbuild breaks long lines even inside a string.
+  const code = bundles.map((file) => read(file).replaceAll(/\\?\n/g, '')).join('');
+  const loaded = Object.keys(dependencies).filter((name) =>
+    new RegExp(`((require\\w*|import|\\))\\(|from ?)"${name}"`).test(code),
+  );
+  // yargs is bundled, but reads its messages from its directory.
+  assert.deepEqual([...loaded, 'yargs'], unbundledDependencies);
+});
 
 test("the router's code cache includes the modules that are loaded on demand", () => {
   const path = getCodeCachePath(join(projectRoot, 'dist/router/weaver.bundle.js'));
