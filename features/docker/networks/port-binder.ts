@@ -97,9 +97,7 @@ export class PortBinder {
 
   start(): void {
     const { hostDeps, scope } = this.#context;
-    // The periodic call reports a failure that persists.
-    const pollNow = (): void => void this.poll().catch(() => {});
-    const unsubscribe = hostDeps.monitor.subscribe('interfaces', pollNow);
+    const unsubscribe = hostDeps.monitor.subscribe('interfaces', () => void this.poll());
     scope.add('Docker ports', () => {
       clearTimeout(this.#timer);
       this.#seenChanges = null;

@@ -83,7 +83,14 @@ export class HostMonitor {
   /** Returns a number that differs from the previous result if the topic has changed since. */
   changeCount(topic: HostTopic): number {
     if (this.#sockets === null) return ++this.#counts[topic];
-    this.#readRouteEvents();
+    try {
+      this.#readRouteEvents();
+    } catch (error) {
+      if (!(error instanceof SysError)) throw error;
+      // Listeners are not told, because they would fail again immediately. `#listen` retries.
+      [this.#links, this.#addresses] = [null, null];
+      this.#raiseCounts();
+    }
     return this.#counts[topic];
   }
 
@@ -200,8 +207,12 @@ export class HostMonitor {
       routes.socket.close();
       throw error;
     }
-    for (const topic of ['interfaces', 'paths', 'anything'] as const) this.#counts[topic] += 1;
+    this.#raiseCounts();
     void this.#listen(this.#sockets);
+  }
+
+  #raiseCounts(): void {
+    for (const topic of ['interfaces', 'paths', 'anything'] as const) this.#counts[topic] += 1;
   }
 
   async #listen(sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents }) {

@@ -6,7 +6,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
+import { SysError } from '../../../../../lib/core/errors.js';
 import { HostMonitor } from '../../../../../lib/sys/netlink/host-monitor.js';
+import { RouteEvents } from '../../../../../lib/sys/netlink/route-events.js';
 import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.js';
 import { withNetns } from '../../../../../lib/sys/netns.js';
 import { requireNetns } from '../../../../support/requirements.js';
@@ -109,4 +111,19 @@ test('the interfaces are always those that the kernel would list', async (t) => 
   assert.deepEqual(monitor.interfaces().links, uncached.interfaces().links);
   await waitFor('a notification', 10_000, () => notifications > 0);
   assert.equal(monitor.sweep(), false);
+});
+
+test('a failed read of the events counts as a change, and does not throw', (t) => {
+  if (!requireNetns(t)) return;
+  const netns = addNetns(t, 'ev');
+  const monitor = new HostMonitor((work) => withNetns(netns.path, work));
+  t.after(monitor.subscribe('paths', () => {}));
+  const before = monitor.changeCount('interfaces');
+  const read = t.mock.method(RouteEvents.prototype, 'read', () => {
+    throw new SysError('recv', 12, 'ENOMEM');
+  });
+  const after = monitor.changeCount('interfaces');
+  read.mock.restore();
+  assert.notEqual(after, before);
+  assert.equal(monitor.changeCount('interfaces'), after);
 });
