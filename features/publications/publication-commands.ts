@@ -157,7 +157,9 @@ export class PublicationCommands {
 
   async #assertPortsAreFree(publication: Publication): Promise<void> {
     const name = nameOf(this.#context, publication.server.host);
-    const [state] = await this.#channel.askServers([publication]);
+    const ask = async () => (await this.#channel.askServers([publication]))[0];
+    // A server answers only once its firewall is up to date, which a burst of changes can delay.
+    const state = (await ask()) ?? (await ask()) ?? (await ask());
     if (!state)
       throw refusal(
         `${name} does not answer, or runs an earlier version, so its ports cannot be checked`,

@@ -16,7 +16,7 @@ import {
 } from '../../support/lab/published-home.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { holdFor, waitFor } from '../../support/wait.js';
 
 const SOON_MS = 30_000;
 const NOT_WORKING = 6;
@@ -123,6 +123,17 @@ e2e('a publication has one verdict, and brings its own rule', [], async (lab, t)
     await remove(25);
     assert.match(await listRules(), /192\.0\.2\.0/);
     await changeRule(home, 'any host1');
+  });
+
+  await t.test('a server that is slow to answer does not fail the command', async () => {
+    new NamespaceSockets(lab, home.netns, [1999]);
+    server.router?.kill('SIGSTOP');
+    const published = publish(1999);
+    await holdFor(5000);
+    server.router?.kill('SIGCONT');
+    const { code, stdout, stderr } = await published;
+    assert.equal(code, 0, stdout + stderr);
+    await remove(1999);
   });
 
   await t.test('70 ports cause no false fault and no refused command', async () => {
