@@ -65,13 +65,25 @@ export function decodeRuleNameNotices(content: Uint8Array): RuleNameNotice[] {
   }
 }
 
-/** Describes a warning. Its advice never removes a rule, which may protect other targets too. */
-export function describeRuleNameWarning(warning: RuleNameWarning, domain: string): Problem {
+/**
+ * Describes a warning. Its advice never removes a rule, which may protect other targets too, nor a
+ * target's only protected name.
+ */
+export function describeRuleNameWarning(
+  warning: RuleNameWarning,
+  domain: string,
+  hasRules: (name: string) => boolean,
+): Problem {
   const { name, address } = warning;
   const subject = `rules/${name} ${address ?? ''}`.trim();
   const advise = (goal: string, verb: 'add' | 'remove', place = 'its host'): string | undefined =>
     address &&
     `${goal}, run '${formatDnsCommand(verb, { name, data: address }, domain)}' on ${place}`;
+  const adviseMove = (newName: string, condition = ''): string | undefined =>
+    hasRules(newName)
+      ? advise(`${condition}to let the rules for ${newName} take over`, 'remove')
+      : condition +
+        sh`protect its new name first, with 'weave allow SOURCE ${`${newName}.${domain.slice(0, -1)}`}' on an admin`;
   const kept = (text: string, fix?: string) => RULE_NAME_KEPT.create(subject, text, fix);
   const ignored = (text: string, place?: string) =>
     RULE_NAME_IGNORED.create(subject, text, advise('if you intended that name', 'add', place));
@@ -79,7 +91,7 @@ export function describeRuleNameWarning(warning: RuleNameWarning, domain: string
     case 'former-host':
       return kept(
         `the host ${warning.holder} is still protected under its former name ${name}`,
-        advise('once its new name has the rules that it needs', 'remove'),
+        adviseMove(warning.holder),
       );
     case 'former-workload':
       return kept(
@@ -108,7 +120,7 @@ export function describeRuleNameWarning(warning: RuleNameWarning, domain: string
     case 'vm-renamed':
       return kept(
         `the VM ${warning.holder} asked to be named ${warning.requested}, but keeps the name ${name} because rules protect it`,
-        advise(`if you renamed it, and ${warning.requested} has the rules that it needs`, 'remove'),
+        adviseMove(warning.requested, 'if you renamed it, '),
       );
   }
 }

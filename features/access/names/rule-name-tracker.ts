@@ -66,6 +66,7 @@ import {
   describeRuleNameWarning,
   NAME_NOTICES_PER_RECORD,
   type RuleNameNotice,
+  type RuleNameWarning,
 } from './rule-name-notices.js';
 import { SourceNameOwners } from './source-name-owners.js';
 import {
@@ -111,6 +112,8 @@ export class RuleNameTracker {
   /** The DNS names, forward and reverse, that have been looked up since the last `update` began. */
   readonly #lookedUp = new Set<string>();
   #names: DnsNameLookup = NO_NAMES;
+  /** The evaluator of the last `update`. */
+  #evaluator: RuleEvaluator | null = null;
 
   constructor(context: EnforcementContext) {
     this.#context = context;
@@ -134,7 +137,7 @@ export class RuleNameTracker {
     if (this.#network === null) return [];
     const { local, sources, records, closed } = this.#state;
     return removeDuplicateProblems([
-      ...local.warnings.map((warning) => describeRuleNameWarning(warning, this.#names.domain)),
+      ...local.warnings.map((warning) => this.#describeWarning(warning)),
       ...sources.warnings,
       ...records
         .list()
@@ -205,6 +208,7 @@ export class RuleNameTracker {
       this.#state.closed = this.#state.closed.filter((record) => !isSuperseded(record, current));
     }
     const evaluator = this.createEvaluator(rules, 'enforce');
+    this.#evaluator = evaluator;
     local.update(subjects, { table: names.table, domain: names.domain, evaluator, publishers });
     sources.update(evaluator, this.#names);
     this.#updateLastHosts(evaluator, publishers);
@@ -231,6 +235,7 @@ export class RuleNameTracker {
    */
   clear(): void {
     this.#loadedState = load(EMPTY_RULE_NAMES);
+    this.#evaluator = null;
     this.#publish([]);
     this.#save();
   }
@@ -274,7 +279,7 @@ export class RuleNameTracker {
         .slice(0, MAX_WARNINGS)
         .map(
           (warning) =>
-            `on ${this.#network?.nicknameOf(host)}, ${formatProblem(describeRuleNameWarning(warning, this.#names.domain))}`,
+            `on ${this.#network?.nicknameOf(host)}, ${formatProblem(this.#describeWarning(warning))}`,
         ),
     );
     return [...this.problems.map(formatProblem), ...remote];
@@ -335,7 +340,7 @@ export class RuleNameTracker {
    */
   #describePinnedVms(removed: ReadonlySet<PeerName>): string[] {
     if (this.#network === null) return [];
-    const { publishers, nicknameOf, names } = this.#network;
+    const { publishers, nicknameOf } = this.#network;
     const own: readonly RuleNameNotice[] = this.localNames.warnings.map((warning) => ({ warning }));
     return [[publishers.self, own] as const, ...this.#notices]
       .filter(([host]) => !removed.has(host))
@@ -345,9 +350,14 @@ export class RuleNameTracker {
           .slice(0, MAX_WARNINGS)
           .map(
             (warning) =>
-              `a name that may have come from a removed host will stay: on ${nicknameOf(host)}, ${formatProblem(describeRuleNameWarning(warning, names.domain))}`,
+              `a name that may have come from a removed host will stay: on ${nicknameOf(host)}, ${formatProblem(this.#describeWarning(warning))}`,
           ),
       );
+  }
+
+  #describeWarning(warning: RuleNameWarning): Problem {
+    const hasRules = (name: string) => (this.#evaluator?.targetsNamed(name).length ?? 0) > 0;
+    return describeRuleNameWarning(warning, this.#names.domain, hasRules);
   }
 
   /** Returns the previous DNS names whose access rules still apply, from all hosts. */

@@ -458,8 +458,11 @@ test('a renamed host keeps the access rules for its old name, and does not inher
   router = router.restart();
   assert.deepEqual(router.targetsOfHost('public'), ['db']);
   assert.deepEqual(router.targetsOfHost('nas'), ['db']);
+  // Removing the former name now would open the host.
+  assert.match(router.names.listWarnings().join(), /^(?!.*dns-remove).*allow SOURCE nas\.weave/s);
   router.rules.push(parseRule('web', 'nas'));
   assert.deepEqual(router.targetsOfHost('nas'), ['db', 'nas']);
+  assert.match(router.names.listWarnings().join(), /dns-remove 10.32.0.5 -h db.weave.local'/);
   router.remove('db', DB);
   assert.deepEqual(router.targetsOfHost('nas'), ['nas']);
 });
@@ -489,6 +492,8 @@ test('a VM protected by access rules cannot change its DNS name without the appr
   router = router.restart();
   router.evaluator();
   assert.deepEqual([router.targetsOfVm('x'), router.targetsOfVm('public')], [['db'], ['db']]);
+  router.targetsOfVm('x');
+  assert.match(router.names.listWarnings().join(), /^(?!.*dns-remove).*allow SOURCE x\.weave/s);
   router.remove('db', DB);
   assert.deepEqual(router.targetsOfVm('public'), ['public']);
 });
