@@ -73,7 +73,7 @@ export const formatRule = ({ from, to, protocol }: Rule): string =>
 const qualify = (end: string): string =>
   /^(any|nobody)$|\//.test(end) ? end : `${end}.weave.local`;
 
-/** Adds a rule, and grants each name that no rule had to the workers that run it. */
+/** Adds a rule, and grants each name that no rule had to the workers whose claim was accepted. */
 function addRule(model: Model, admin: Host, rule: Rule): Partial<RuleSet> {
   const { rules, grants } = admin.ruleSet;
   const newNames = namesIn([rule]).filter((name) => !namesIn(rules).includes(name));
@@ -82,6 +82,7 @@ function addRule(model: Model, admin: Host, rule: Rule): Partial<RuleSet> {
     .flatMap((host) =>
       listRunningNames(model, host)
         .filter((name) => newNames.includes(name) && !isGranted(host, name, admin))
+        .filter((name) => !isNameRefused(model, host, name, admin))
         .map((name) => ({ host: host.id, name })),
     );
   // The operator's own rule for a port takes the place of a publication's.
@@ -207,6 +208,8 @@ export const GRANTS: Record<string, Operation> = {
 const FIRST_PUBLIC_PORT = 8000;
 /** The exit code of `weave publish` for a publication that is stored, but does not work. */
 const NOT_WORKING = 6;
+/** The exit code of a removal that is stored, but that the server has not confirmed. */
+const FAILED = 1;
 
 export const formatPublicPort = ({ port, protocol }: Publication): string =>
   `${port}${protocol === 'udp' ? '/udp' : ''}`;
@@ -288,7 +291,9 @@ export const PUBLICATIONS: Record<string, Operation> = {
     listRuleEditors(model).flatMap((admin) =>
       admin.ruleSet.publications.map((publication) => {
         const title = `${publication.protocol} of ${publication.name ?? publication.host} on ${publication.server}`;
-        return decide(model, admin, title, unpublishCommand(model, publication), () =>
+        const isConfirmed = reachableFrom(model, admin).some(({ id }) => id === publication.server);
+        const check = isConfirmed ? '' : `; test \\$? = ${FAILED}`;
+        return decide(model, admin, title, unpublishCommand(model, publication) + check, () =>
           withoutPublications(admin.ruleSet, [publication]),
         );
       }),

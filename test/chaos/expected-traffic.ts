@@ -175,7 +175,9 @@ function expectRules(
     to.kind !== 'printer' &&
     isPublishedOn(model, findSender(model, from, to.host), to, protocol)
   ) {
-    return blocked('the server cannot reach its published port from a private address');
+    return model.environment.usesKernelPath
+      ? unspecified('trustedSubnets')
+      : blocked('the server cannot reach its published port from a private address');
   }
   // The name that a VM chooses for itself cannot be used as a source.
   const sources =
