@@ -134,14 +134,15 @@ function listAbsenceTolerances(model: Model, host: Host): Tolerance[] {
     ],
     ['targetUnchecked', absent.length > 0 && hasRules, ['rule-unmatched']],
     ['removalUnknown', mayBeRevoked, ['not-a-member', 'membership-mismatch']],
-    // A removed host has lost its addresses, and keeps routes that the model has forgotten.
+    // A removed host has lost its addresses, and keeps routes and publications that the model has
+    // forgotten.
     [
       'removalUnknown',
       host.role === 'removed',
       [
         ...['no-host-address', 'dhcp-unavailable', 'fleet-absent', 'host-isolated'],
         ...['route-blocked', 'route-not-usable', 'route-not-advertised'],
-        ...['rule-unsigned', 'route-unsigned'],
+        ...['rule-unsigned', 'route-unsigned', 'publication-failed'],
       ],
     ],
   ];
