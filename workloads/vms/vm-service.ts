@@ -145,7 +145,10 @@ export class VmService {
   async release(target: string): Promise<readonly string[] | null> {
     const matches = this.listByDnsName().filter((vm) => [vm.target, vm.mac].includes(target));
     // A stopped VM is listed under the name that it asked for, which its replacement may now have.
-    const found = matches.find(({ isOff }) => isOff) ?? matches[0];
+    const stopped = matches.filter(({ isOff }) => isOff);
+    const holder = this.#registry.list().find(({ dnsLabel }) => dnsLabel === target);
+    const holderMac = holder && formatMac(macFromVmId(holder.id));
+    const found = stopped.find(({ mac }) => mac === holderMac) ?? stopped[0] ?? matches[0];
     if (found === undefined) return null;
     if (found.isOff !== true) {
       const text = `VM ${target} is still using its address; shut it down or detach its NIC from the bridge first`;
