@@ -131,7 +131,8 @@ export class RemovalAndRotationService {
     const plan = planChange({ ...PLAIN_ROTATION, peersToRemove: new Set() }, this.#context);
     const keptEntries = new Map(plan.keptEntries);
     keptEntries.delete(formatFullGrantKey(founder));
-    this.#rotate({ ...plan, keptEntries }, this.#context.members.generatePassword());
+    const password = this.#context.members.generatePassword();
+    this.#rotate({ ...plan, keptEntries, founder: founder.name }, password);
   }
 
   /**
@@ -243,8 +244,12 @@ export class RemovalAndRotationService {
     };
   }
 
-  #rotate(plan: MemberChangePlan, password: string, own?: OwnCertificateChange): void {
-    const { keptEntries: kept, removedLegacyPeers } = plan;
+  #rotate(
+    plan: MemberChangePlan & { readonly founder?: PeerName },
+    password: string,
+    own?: OwnCertificateChange,
+  ): void {
+    const { keptEntries: kept, removedLegacyPeers, founder } = plan;
     const { members, membershipStore } = this.#context;
     const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
     const hostNameOf = (member: MemberSummary): string | null => {
@@ -258,6 +263,7 @@ export class RemovalAndRotationService {
         keepsPolicy: keeps,
         hostNameOf,
         removedLegacyPeers,
+        founder,
         resetsOwnCertificate: own?.force === true,
         password,
       }),

@@ -198,6 +198,8 @@ export interface RotationOptions {
   readonly hostNameOf?: (member: MemberSummary) => string | null;
   /** Whether to drop the unknown fields of this host's certificate, which a stolen admin can set. */
   readonly resetsOwnCertificate?: boolean;
+  /** The host that has handed the network over. It loses the grants of its join token. */
+  readonly founder?: PeerName | undefined;
   /** Returns whether to keep an entry of `activePolicies` after the rotation. */
   readonly keepsPolicy?: (policy: PolicySummary) => boolean;
   /** The Weave Net 2 hosts that the rotation removes. */

@@ -907,6 +907,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return {
       ...key,
       isAdmin: false,
+      tokenId: key.name === options.founder ? null : key.tokenId,
       hostName: label === null ? undefined : { label, signedAtMs },
       // No host can return after a rotation, and the IDs would not fit in the largest snapshot.
       ephemeral: key.ephemeral && { ...key.ephemeral, firstKeyId: undefined },

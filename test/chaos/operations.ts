@@ -12,7 +12,7 @@ import {
   subnetOf,
   uplinkOf,
 } from './environment.js';
-import { endWithdrawals, listRunningNames } from './expected-grants.js';
+import { endWithdrawals, isGranted, listRunningNames } from './expected-grants.js';
 import {
   canDial,
   type Host,
@@ -360,8 +360,10 @@ function handOver(model: Model, host: Host, former: Host): void {
     namesIn(ruleSet.rules).includes(name),
   );
   const grants = [
-    ...ruleSet.grants.filter((grant) => grant.host !== former.id),
-    ...names.map((name) => ({ host: former.id, name })),
+    ...ruleSet.grants,
+    ...names
+      .filter((name) => !isGranted(former, name, former))
+      .map((name) => ({ host: former.id, name })),
   ];
   former.ruleSet = { ...ruleSet, version: ruleSet.version + 1, grants };
 }

@@ -70,6 +70,14 @@ test('the founder keeps what it runs, but neither the password nor the grant *',
   assert.deepEqual(await complete(), { demoted: null });
 });
 
+test('a founder that once joined as a worker does not get the grants of that token back', async () => {
+  const { rig, complete } = setUp();
+  rig.members.admit(identityOf(2), { isAdmin: false, tokenId: '0123456789abcdef' });
+  rig.members.setPolicies([{ type: 'grant', text: 'db token:0123456789abcdef', isActive: true }]);
+  await complete();
+  assert.deepEqual(rig.members.grants.subjectsOf(nameOf(2)), ['web']);
+});
+
 test("the password is not rotated before all of the founder's records have arrived", async () => {
   const { rig, founder, world, complete } = setUp();
   world.replicates = false;
