@@ -5,7 +5,6 @@ import {
   isGranted,
   isNameRefused,
   isTrusted,
-  listRunningNames,
   needsGrants,
   recordWithdrawal,
 } from './expected-grants.js';
@@ -22,6 +21,7 @@ import {
   hostById,
   isAdmin,
   keepClosed,
+  listRunningNames,
   type Model,
   members,
   namesIn,

@@ -2,6 +2,7 @@
 import {
   type Host,
   isAdmin,
+  listRunningNames,
   type Model,
   members,
   namesIn,
@@ -19,22 +20,19 @@ export const isTrusted = (host: Host): boolean => countsAsAdmin(host) || host.ha
 export const needsGrants = (host: Host): boolean =>
   host.role === 'worker' && !isTrusted(host) && !host.hasTokenGrants;
 
-/** Returns the names of a host's running workloads. */
-export const listRunningNames = (model: Model, host: Host): string[] => [
-  ...new Set(workloadsOn(model, host).flatMap(({ isRunning, names }) => (isRunning ? names : []))),
-];
-
 export const isGranted = ({ id }: Host, name: string, { ruleSet }: Host): boolean =>
   ruleSet.grants.some((grant) => grant.host === id && grant.name === name);
 
 /** Returns whether a host lacks the grant for a workload's name, as far as `judge` knows. */
 function lacksGrant(model: Model, host: Host, name: string, judge: Host): boolean {
   if (!needsGrants(host) || isGranted(host, name, judge)) return false;
+  // An admin's names stay guarded while it is absent.
+  const reachable = reachableFrom(model, judge);
+  const namesOf = (admin: Host): readonly string[] =>
+    reachable.includes(admin) ? listRunningNames(model, admin) : (judge.heardNames[admin.id] ?? []);
   return (
     namesIn(judge.ruleSet.rules).includes(name) ||
-    reachableFrom(model, judge)
-      .filter(countsAsAdmin)
-      .some((admin) => listRunningNames(model, admin).includes(name))
+    members(model).some((admin) => countsAsAdmin(admin) && namesOf(admin).includes(name))
   );
 }
 

@@ -65,6 +65,8 @@ export type TokenKind = 'permanent' | 'ephemeral' | 'short-lived';
 export interface Host extends HostEnvironment {
   name: string;
   formerNames: string[];
+  /** The names that each host's workloads had when this host last reached it. */
+  heardNames: Record<string, readonly string[]>;
   /** Null if the host has not joined, or has been reset. */
   role: 'admin' | 'worker' | 'removed' | null;
   /** Whether a rotation has made this admin a worker, which leaves it the grant `*`. */
@@ -154,6 +156,7 @@ export interface Model {
 /** The part of a host's state that `weave reset` erases. */
 export const unjoinedState = () => ({
   formerNames: [],
+  heardNames: {},
   role: null,
   isDemoted: false,
   hasFullGrant: false,
@@ -311,6 +314,11 @@ function punchHoles(model: Model): void {
     .map(([a, b]) => [a.id, b.id]);
 }
 
+/** Returns the names of a host's running workloads. */
+export const listRunningNames = (model: Model, host: Host): string[] => [
+  ...new Set(workloadsOn(model, host).flatMap(({ isRunning, names }) => (isRunning ? names : []))),
+];
+
 /** Records what follows from a step, and spreads the newest rules among connected hosts. */
 export function gossip(model: Model): void {
   punchHoles(model);
@@ -319,8 +327,9 @@ export function gossip(model: Model): void {
   for (const { name } of members(model)) model.seenNames.add(name);
   for (const name of model.workloads.flatMap(({ names }) => names)) model.seenNames.add(name);
   for (const host of model.hosts) {
-    for (const { ruleSet } of reachableFrom(model, host)) {
-      if (ruleSet.version > host.ruleSet.version) host.ruleSet = ruleSet;
+    for (const other of reachableFrom(model, host)) {
+      if (other.ruleSet.version > host.ruleSet.version) host.ruleSet = other.ruleSet;
+      host.heardNames[other.id] = listRunningNames(model, other);
     }
   }
 }

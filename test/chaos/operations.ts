@@ -12,7 +12,7 @@ import {
   subnetOf,
   uplinkOf,
 } from './environment.js';
-import { endWithdrawals, isGranted, listRunningNames } from './expected-grants.js';
+import { endWithdrawals, isGranted } from './expected-grants.js';
 import {
   canDial,
   type Host,
@@ -23,6 +23,7 @@ import {
   isRunning,
   isWhole,
   listPublicationsOf,
+  listRunningNames,
   type Model,
   mayHaveExpired,
   members,
