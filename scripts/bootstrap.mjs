@@ -311,7 +311,7 @@ if (asksHelp) {
   await installTestTools(rest);
   runBuilt('test/run.js', rest);
 } else if (verb === 'chaos') {
-  installTools({ ...RUN_TOOLS, ...CHAOS_TOOLS });
+  installTools({ ...RUN_TOOLS, ...CHAOS_TOOLS, ...(chaosMode === 'docker' && { runc: 'runc' }) });
   await installAndBuild();
   runBuilt(chaos, rest);
 } else if (verb === 'bench' && Object.hasOwn(BENCHMARKS, name ?? '')) {
