@@ -1,7 +1,13 @@
 /** The checks that have no counterpart with bridges: addresses, the diagnosis and leaks. */
 
-import { readFileSync } from 'node:fs';
+import { cpSync, existsSync, mkdtempDisposableSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import * as z from 'zod';
+import { JournalledFile } from '../../../lib/core/io/journalled-file.js';
+import { silentLogger } from '../../../lib/core/log.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import type { WholeHost } from '../../support/lab/whole-host.js';
 import { parseJsonOutput } from '../problem-codes.js';
 import { type Check, type Violation, violation } from '../violation.js';
 import type { HostName } from './application.js';
@@ -75,8 +81,7 @@ export const checkLeaks = (testbed: Testbed, name: HostName): Check =>
       testbed.askRouter(name, '/status/dns'),
       testbed.askRouter(name, '/ip'),
     ]);
-    const state = readFileSync(host.pathOf('/var/lib/weave/weaveworkloads.json'), 'utf8');
-    const { leases = [] } = (JSON.parse(state) as { state: { leases?: Lease[] } }).state;
+    const leases = readLeases(host);
     const permanent = leases.filter(({ expiresAtMs }) => expiresAtMs === undefined);
     const { owned } = JSON.parse(allocations) as { owned: { addrs: string[] }[] };
     // The host itself has one address.
@@ -91,6 +96,20 @@ export const checkLeaks = (testbed: Testbed, name: HostName): Check =>
     ];
   });
 
-interface Lease {
-  readonly expiresAtMs?: number;
+const leasesSchema = z.object({
+  leases: z.array(z.looseObject({ expiresAtMs: z.number().optional() })).default([]),
+});
+
+/** Reads a copy of the saved leases, because loading a half-written journal would set it aside. */
+function readLeases(host: WholeHost) {
+  using folder = mkdtempDisposableSync(join(tmpdir(), 'leases-'));
+  const [file = '', journal = ''] = ['json', 'journal'].map((suffix) => {
+    const original = host.pathOf(`/var/lib/weave/weaveworkloads.${suffix}`);
+    const copy = join(folder.path, suffix);
+    if (existsSync(original)) cpSync(original, copy);
+    return copy;
+  });
+  const state = new JournalledFile({ file, journal }, leasesSchema, silentLogger).load();
+  if (state === null) throw new Error('workloads.json is missing or damaged');
+  return state.leases;
 }

@@ -125,8 +125,10 @@ export class Site {
         ...(subnet === null ? [] : [`--subnet=${subnet}`]),
         name,
       ]);
+    // `weave compose` on the admin refuses an external network that the admin doesn't have.
+    const machines = [...new Set([this.machineOf(ADMIN), ...this.#allMachines])];
     for (const words of commands) {
-      await finishAll(this.#allMachines.map(({ host }) => host.ok(words.join(' '))));
+      await finishAll(machines.map(({ host }) => host.ok(words.join(' '))));
     }
     await this.#openAdmin('');
     for (const project of this.#application.placedProjects) await this.place(project);
