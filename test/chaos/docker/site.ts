@@ -131,6 +131,7 @@ export class Site {
       await finishAll(machines.map(({ host }) => host.ok(words.join(' '))));
     }
     await this.#openAdmin('');
+    await this.#grantReplicaNames('');
     for (const project of this.#application.placedProjects) await this.place(project);
     await this.up(services);
   }
@@ -139,6 +140,18 @@ export class Site {
   async #openAdmin(option: '' | '--remove'): Promise<void> {
     if (this.#hasBridges || this.#application.networks.every(({ name }) => name !== WEAVE)) return;
     await this.machineOf(ADMIN).host.ok(`weave allow ${option} any-worker any-admin`);
+  }
+
+  /**
+   * Compose names each host's replicas alike, and a worker needs a grant for a name that the admin
+   * also has. Only a project that `weave compose` does not place needs this by hand.
+   */
+  async #grantReplicaNames(option: '' | '--remove'): Promise<void> {
+    const { hosts, projects, placedProjects } = this.#application;
+    const names = projects.flatMap((name) => (placedProjects.includes(name) ? [] : `'${name}-*'`));
+    if (this.#hasBridges || names.length === 0) return;
+    for (const worker of hosts.filter((host) => host !== ADMIN))
+      await this.machineOf(ADMIN).host.ok(`weave grant ${option} ${worker} ${names.join(' ')}`);
   }
 
   /** Signs a project's placement, applies it on each host, and runs the commands that this prints. */
@@ -214,6 +227,7 @@ export class Site {
     });
     await finishAll(removals);
     await this.#openAdmin('--remove');
+    await this.#grantReplicaNames('--remove');
   }
 
   idOf(key: string): string | undefined {
