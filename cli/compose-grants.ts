@@ -7,6 +7,18 @@ import type { CommandContext } from './command-interface.js';
 import type { Placement } from './compose-placement.js';
 import type { ComposeProject } from './io/compose-project.js';
 
+/** A network holds few grants. `weave status` asks for those of any further replicas. */
+const MAX_NAMED_REPLICAS = 16;
+
+/** Lists the names that Compose generates for a service's containers, which each host repeats. */
+function listReplicaNames({ name, services }: ComposeProject, service: string): string[] {
+  const { scale, deploy } = services[service] ?? {};
+  const length = Math.min(scale ?? deploy?.replicas ?? 1, MAX_NAMED_REPLICAS);
+  return Array.from({ length }, (_, at) => `${name}-${service}-${at + 1}`)
+    .flatMap((container) => [container, `${container}.${name}`])
+    .map((each) => each.toLowerCase());
+}
+
 /**
  * On an admin, grants each worker the networks of its services, and the names of those that are in
  * a rule or also run on an admin. On a worker, finds what this host still lacks. Returns the lines
@@ -26,13 +38,18 @@ export async function arrangeGrants(
     role === 'admin' ? (placement.get(nickname) ?? []) : [],
   );
   const nameOf = (service: string): string => `${service}.${project.name}`.toLowerCase();
-  const listSubjects = (service: string): string[] => [
-    ...Object.keys(project.services[service]?.networks ?? {})
-      .flatMap((key) => (moved.includes(key) ? (project.networks[key]?.name ?? []) : []))
-      .filter((name) => name !== 'weave')
-      .map(networkSubject),
-    ...(ruleWords.has(nameOf(service)) || onAdmins.includes(service) ? [nameOf(service)] : []),
-  ];
+  const listSubjects = (service: string): string[] => {
+    const networks = Object.keys(project.services[service]?.networks ?? {}).flatMap((key) =>
+      moved.includes(key) ? (project.networks[key]?.name ?? []) : [],
+    );
+    const isOnAdmin = onAdmins.includes(service);
+    return [
+      ...networks.filter((name) => name !== 'weave').map(networkSubject),
+      ...(ruleWords.has(nameOf(service)) || isOnAdmin ? [nameOf(service)] : []),
+      // On the other networks, the service's name covers those of its containers.
+      ...(isOnAdmin && networks.includes('weave') ? listReplicaNames(project, service) : []),
+    ];
+  };
   const lines: string[] = [];
   for (const { peer, nickname, role, grants } of hosts) {
     const needed = new Set(placement.get(nickname)?.flatMap(listSubjects));
@@ -42,7 +59,7 @@ export async function arrangeGrants(
     );
     const unused = Object.keys(project.networks)
       .map((key) => networkSubject(`${project.name}_${key}`))
-      .concat(elsewhere.map(nameOf))
+      .concat(elsewhere.flatMap((each) => [nameOf(each), ...listReplicaNames(project, each)]))
       .filter((subject) => grants.includes(subject) && !needed.has(subject));
     if (placement.has(nickname) && unused.length > 0)
       lines.push(
