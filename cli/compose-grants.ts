@@ -5,15 +5,14 @@ import { coversSubject, formatGrantCommand, networkSubject } from '../lib/core/g
 import { sh } from '../lib/core/shell.js';
 import type { CommandContext } from './command-interface.js';
 import type { Placement } from './compose-placement.js';
-import type { ComposeProject } from './io/compose-project.js';
+import { type ComposeProject, countReplicas } from './io/compose-project.js';
 
-/** A network holds few grants. `weave status` asks for those of any further replicas. */
+/** Keeps one service from using up the network's limit on grants, as each replica takes two. */
 const MAX_NAMED_REPLICAS = 16;
 
 /** Lists the names that Compose generates for a service's containers, which each host repeats. */
 function listReplicaNames({ name, services }: ComposeProject, service: string): string[] {
-  const { scale, deploy } = services[service] ?? {};
-  const length = Math.min(scale ?? deploy?.replicas ?? 1, MAX_NAMED_REPLICAS);
+  const length = Math.min(countReplicas(services[service]), MAX_NAMED_REPLICAS);
   return Array.from({ length }, (_, at) => `${name}-${service}-${at + 1}`)
     .flatMap((container) => [container, `${container}.${name}`])
     .map((each) => each.toLowerCase());
@@ -46,7 +45,7 @@ export async function arrangeGrants(
     return [
       ...networks.filter((name) => name !== 'weave').map(networkSubject),
       ...(ruleWords.has(nameOf(service)) || isOnAdmin ? [nameOf(service)] : []),
-      // On the other networks, the service's name covers those of its containers.
+      // On any other network, a grant for the service's name also allows its containers' names.
       ...(isOnAdmin && networks.includes('weave') ? listReplicaNames(project, service) : []),
     ];
   };

@@ -6,7 +6,7 @@
 import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
 import { sh } from '../lib/core/shell.js';
 import type { Override } from './io/compose-override.js';
-import { type ComposeProject, SETTINGS_LABEL } from './io/compose-project.js';
+import { type ComposeProject, countReplicas, SETTINGS_LABEL } from './io/compose-project.js';
 
 interface Invocations {
   readonly compose: readonly string[];
@@ -50,7 +50,7 @@ export function planMove(project: ComposeProject, override: Override, run: Invoc
   }
   const idle = [...wanted].filter((each) => !recreated.has(each) && !running.includes(each));
   const withScale = (service: string): string[] => {
-    const { deploy, scale = deploy?.replicas ?? 1 } = services[service] ?? {};
+    const scale = countReplicas(services[service]);
     const count = containers.filter((each) => each.service === service).length || scale;
     return count === scale ? [service] : [`--scale=${service}=${count}`, service];
   };

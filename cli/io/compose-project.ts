@@ -50,6 +50,10 @@ export interface ComposeNetwork {
 
 type ComposeVolume = Partial<Pick<ComposeNetwork, 'name' | 'driver' | 'driver_opts'>>;
 
+/** Returns how many containers a service has on each of its hosts, unless `--scale` is given. */
+export const countReplicas = (service: ComposeService | undefined): number =>
+  service?.scale ?? service?.deploy?.replicas ?? 1;
+
 export interface ComposeService {
   readonly build?: Build;
   readonly restart?: string;
