@@ -145,11 +145,8 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
     const rows = [0, 1].flatMap((family) => listRows(nodes, family));
     const sample = listRows(nodes, 0).slice(0, 4);
 
-    await t.test('the previous release sends them in plaintext', async () => {
-      assert.ok((await readable(() => expectRows(sample))).includes(`${MARKER}host2`));
-    });
-
     await t.test('an open connection survives the upgrade', async () => {
+      await expectRows(sample);
       second.start(['busybox', 'nc', '-ll', '-p', `${ECHO_PORT}`, '-e', 'cat'], 'echo');
       const client = `for i in $(seq 900); do echo $i; sleep 1; done | nc ${second.address} ${ECHO_PORT} > /tmp/echoed`;
       const inA = inPod(cluster, `${MARKER}a`);

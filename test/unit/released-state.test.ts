@@ -231,7 +231,13 @@ test('a newer format of any state file stops the start, and is left unchanged', 
 
 const DIRECTORIES = join(projectRoot, 'test/vectors/data/state');
 /** The commits whose state directories are kept, each with a hash that must never change. */
-const HASHES_BY_COMMIT = { '0ab76268b': '96aec628d4d9feba', '458db8118': '7f837dfe7d3d5120' };
+const HASHES_BY_COMMIT = {
+  '0ab76268b': '96aec628d4d9feba',
+  '458db8118': '7f837dfe7d3d5120',
+  e217e6c2e: '65f86dd477c435e6',
+};
+/** The rules that `weave publish` had added in those directories. */
+const ADDED_RULES: Record<string, string[]> = { e217e6c2e: ['any [web]:80/TCP'] };
 
 test('every format version since the first release has a state directory', () => {
   const versions = Object.keys(HASHES_BY_COMMIT).map(
@@ -294,7 +300,7 @@ for (const [commit, expectedHash] of Object.entries(HASHES_BY_COMMIT)) {
           .policies('rule')
           .map(({ text }) => text)
           .sort(),
-        ['db [web]:53/UDP', 'web [db]:5432/TCP'],
+        [...(ADDED_RULES[commit] ?? []), 'db [web]:53/UDP', 'web [db]:5432/TCP'],
       );
       const password = readFileSync(join(root, 'password'), 'utf8').trimEnd();
       assert.equal(readKnownPasswords(dbPrefix).text, host === 'admin' ? password : null);

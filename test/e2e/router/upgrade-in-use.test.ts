@@ -1,6 +1,6 @@
 /**
  * Upgrades a network that the previous release has built, one host at a time and under traffic.
- * Whatever ran must keep running, unless the upgrade names it first.
+ * Whatever ran must keep running.
  *
  *   client ── [host2: worker] ── [host1: admin] ── nas      host3, a worker, reaches host1 only
  *                  └──────────── [host3: worker]            through host2. host4 joins afterwards.
@@ -90,23 +90,7 @@ class Client {
   }
 }
 
-/** Runs each command that the changelog says needs a change, first without and then with it. */
-async function tryScriptSteps(home: WholeHost, server: WholeHost): Promise<void> {
-  const vault =
-    'echo :1 | socat -t1 - TCP:$(weave dns-lookup vault.weave.local | head -1):8200,connect-timeout=1';
-  await home.ok('weave allow --remove web vault:8200');
-  await server.ok(`! (${vault})`);
-  await home.ok('weave allow --remove nobody vault');
-  await server.ok(vault);
-  await home.ok('! weave allow web host1:8096 </dev/null && weave allow --yes web host1:8096');
-  await home.ok('! weave allow web vaulr && weave allow web vaulr.weave.local');
-  assert.match(await home.ok('! weave reset </dev/null 2>&1'), /only admin/);
-}
-
-const ORDERS = {
-  'first, with the rule that the upgrade names': [0, 1, 2],
-  "last, with the changelog's step": [2, 1, 0],
-};
+const ORDERS = { first: [0, 1, 2], last: [2, 1, 0] };
 
 for (const [title, order] of Object.entries(ORDERS)) {
   const tools = [...programsOfImages(['redis:alpine']), 'socat'];
@@ -139,7 +123,8 @@ for (const [title, order] of Object.entries(ORDERS)) {
       ip -n nas link set eth0 up; ip netns exec nas ${serve(445)}
       ip netns add vault; weave attach --name vault vault; ip netns exec vault ${serve(8200)}
       ${serve(25)} ${serve(8096)}
-      weave allow web vault:8200; weave route add 192.168.1.0/24; weave publish host2:25 host1:25`);
+      weave allow web vault:8200; weave allow --yes host2 host1:8096
+      weave route add 192.168.1.0/24; weave publish host2:25 host1:25`);
     await server.ok(serve(22));
     const files = { 'compose.yaml': BLOG };
     const [homeBlog, serverBlog] = [home, server].map((host) => createProject(host, 'blog', files));
@@ -157,7 +142,7 @@ for (const [title, order] of Object.entries(ORDERS)) {
         Client.repeat(cabin, 'route', echo('192.168.1.9:445')),
         Client.repeat(later, 'publication', echo('192.0.2.2:25')),
         Client.repeat(home, 'to-worker', echo('host2.weave.local:22')),
-        Client.repeat(server, 'without-rule', echo('host1.weave.local:8096')),
+        Client.repeat(server, 'to-admin', echo('host1.weave.local:8096')),
       ])),
     ];
     assert.match(await home.ok('weave trace host1 host3 22 || true'), /-> \S*host2/);
@@ -165,21 +150,11 @@ for (const [title, order] of Object.entries(ORDERS)) {
       home.ok('weave allow --export; weave publish; weave join-token list | cut -c1-32');
     const listContainers = () => Promise.all([home, server].map((host) => host.ok('docker ps -q')));
     const containers = await listContainers();
-    const isNamed = order[0] === 0;
-    if (!isNamed) await home.ok('weave allow any-worker any-admin');
     const policies = (await readPolicies()).split('\n');
 
     try {
       for (const host of order.map((index) => hosts[index] as WholeHost)) {
         host.installPrograms();
-        if (host === home && isNamed) {
-          const refusal = await home.ok('! weave launch --take-over 2>&1');
-          assert.match(refusal, /would cut these live connections: host2 -> host1 tcp\/8096\. /);
-          await Promise.all(clients.map((client) => client.waitForReply()));
-          host.installPrograms(release.dist);
-          await home.ok(/To keep them, run '(.*?)'/.exec(refusal)?.[1] ?? assert.fail(refusal));
-          host.installPrograms();
-        }
         const output = await host.ok(`touch ${RESTARTING}; weave launch --take-over 2>&1`);
         assert.doesNotMatch(output, /weave-[\w-]{54}/);
         await Promise.all(clients.map((client) => client.waitForReply()));
@@ -206,19 +181,10 @@ for (const [title, order] of Object.entries(ORDERS)) {
       posts,
       posts.map((_, index) => (posts[0] as number) + index),
     );
-    const listing = await home.ok('weave allow');
-    assert.equal(/closed to workers, with their workloads: host1/.test(listing), isNamed);
+    assert.match(await home.ok('weave allow'), /closed to workers, with their workloads: host1/);
     await later.ok(join);
-    if (!isNamed) {
-      await tryScriptSteps(home, server);
-      // The changelog's step that protects a placed project.
-      await move(homeBlog);
-      await waitFor('the placement', SOON_MS, () => server.ok('weave status | grep Project:'));
-      await move(serverBlog);
-      await serverBlog('! docker compose -f compose.yaml up -d');
-      const next = await waitFor('the blog', SOON_MS, () => server.ok(`${post} | grep ^:`));
-      assert.ok(Number(next.slice(1)) > (posts.at(-1) as number), next);
-    }
+    await home.ok('weave publish --remove host2:25');
+    assert.doesNotMatch(await home.ok('weave allow --export'), /any host1:25/, SAFETY_VIOLATION);
     await removeContainers([home, server]);
   });
 }

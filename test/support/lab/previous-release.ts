@@ -10,7 +10,7 @@ import { projectRoot } from '../vectors.js';
 const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];
 /** Stands in for a release until one is tagged. */
-const RELEASED_COMMIT = '458db8118a96dc9b3c4abf1449b997561d3e00fd';
+const RELEASED_COMMIT = 'e217e6c2ef9fdd10f9b1880c4b7aa8f771bf9129';
 
 /** Returns the tag of the highest release or release candidate before HEAD, or null. */
 export async function findPreviousReleaseTag(root: string): Promise<string | null> {
