@@ -51,6 +51,9 @@ interface InjectionPoint {
   readonly isSwitched?: boolean;
 }
 
+/** Matches an Ethernet address, but not the IP address that an IPIP or GRE link has in its place. */
+const MAC_ADDRESS = /^(\w\w:){5}\w\w$/;
+
 const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
   4: 'net/bridge/bridge-nf-call-iptables',
   6: 'net/bridge/bridge-nf-call-ip6tables',
@@ -272,7 +275,9 @@ async function traceProbe(
     const first = untilThen.findLast(({ packet }) => packet.length > 0);
     return { end: last?.packet ?? null, droppedBy, isRouted: first?.isRouted === true };
   };
-  const bytes = device === null ? packet : buildProbeFrame(destinationMac, sourceMac, packet);
+  // A tunnel or a PPP link has no MAC address. The kernel strips the Ethernet header for it.
+  const to = MAC_ADDRESS.test(destinationMac) ? destinationMac : PROBE_PLACEHOLDER_MAC;
+  const bytes = device === null ? packet : buildProbeFrame(to, sourceMac, packet);
   const steps = await packetTracer.use(netns.host, (tracer) =>
     tracer.trace({ bytes, device, egress: egressDevice }, (soFar) => {
       const { end, droppedBy } = endOf(soFar);
