@@ -13,10 +13,16 @@ import type { AddressPool } from '../address-pool.js';
 import type { SubnetClaim } from '../network-directory.js';
 
 const RANGE_PREFIX_LENGTH = 12;
-/** The ranges of automatic subnets. The second is for hosts that have another use for the first. */
-export const AUTOMATIC_RANGES = ['10.48.0.0', '100.112.0.0'].map((address) =>
-  parseCidr(`${address}/${RANGE_PREFIX_LENGTH}`),
-);
+/**
+ * The ranges of new subnets. The second is only for networks whose allocation range overlaps the
+ * first, so the choice is the same on all hosts. Docker's own pools start at 172.17.0.0.
+ */
+const NEW_RANGES = ['10.48.0.0/12', '172.16.0.0/16'].map(parseCidr);
+/**
+ * The ranges of all automatic subnets. Stored networks and older hosts may have subnets in the last
+ * one, which belongs to Tailscale and to carrier-grade NAT.
+ */
+export const AUTOMATIC_RANGES = [...NEW_RANGES, parseCidr('100.112.0.0/12')];
 /** The share of a new subnet's addresses that other workloads must have left free. */
 const MIN_FREE_SHARE = 0.75;
 
@@ -34,8 +40,8 @@ export interface SubnetChoiceInput {
   readonly universe: Cidr;
   readonly ranges: readonly OwnedRange[];
   readonly claims: readonly SubnetClaim[];
-  /** Reports whether this host routes a part of the range elsewhere. */
-  readonly isRouted: (range: Cidr) => boolean;
+  /** Reports whether this host routes a part of the subnet elsewhere. */
+  readonly isRouted: (subnet: Cidr) => boolean;
 }
 
 const sizeOf = (prefixLength: number): number => 2 ** (32 - prefixLength);
@@ -70,7 +76,12 @@ export function addStandIns(pool: AddressPool, universe: Cidr): AddressPool {
 
 /** Returns the subnet for a network's next container, or null if none is available. */
 export function chooseSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
-  return findKnownSubnet(network, input) ?? findNewSubnet(network, input);
+  return (
+    findKnownSubnet(network, input) ??
+    findNewSubnet(network, input) ??
+    // A route such as 10.0.0.0/8 covers every subnet. The host itself keeps using that route.
+    findNewSubnet(network, { ...input, isRouted: () => false })
+  );
 }
 
 /** Prefers the subnet of the local containers, then those that other hosts' containers use. */
@@ -98,12 +109,11 @@ function findKnownSubnet(network: string, input: SubnetChoiceInput): Cidr | null
  */
 function findNewSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
   const { universe, claims, isRouted } = input;
-  const possible = AUTOMATIC_RANGES.filter((range) => !cidrsOverlap(range, universe));
-  const range = possible.find((each) => !isRouted(each)) ?? possible[0];
+  const range = NEW_RANGES.find((each) => !cidrsOverlap(each, universe));
   if (range === undefined) return null;
   const prefixLength = getPrefixLength(universe);
   const size = sizeOf(prefixLength);
-  const count = sizeOf(Math.max(universe.prefixLength, RANGE_PREFIX_LENGTH)) / size;
+  const count = sizeOf(Math.max(universe.prefixLength, range.prefixLength)) / size;
   const hash = sha256TruncatedTo64Bits(network);
   const first = Number(hash % BigInt(count));
   // The count is a power of two, so an odd stride visits every subnet.
@@ -111,6 +121,7 @@ function findNewSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
   for (let step = 0; step < count; step++) {
     const start = toIpv4(range.address) + ((first + step * stride) % count) * size;
     const subnet = { address: formatIpv4(start as Ipv4), prefixLength };
+    if (isRouted(subnet)) continue;
     const parts = listOwnedParts(subnet, input);
     const free = parts.reduce((sum, part) => sum + part.free, 0);
     if (free < MIN_FREE_SHARE * size || parts.some(({ known }) => !known)) continue;

@@ -75,7 +75,17 @@ test("a new subnet avoids other networks, full blocks and the host's routes", ()
   }));
   assert.equal(choose('shop', [B], { ranges }), '10.48.1.0/24');
   const isRouted = ({ address }: { address: string }): boolean => address === '10.48.0.0';
-  assert.match(`${choose('shop', [A], { isRouted })}`, /^100\.1[12]\d\./);
+  for (const name of ['shop', 'blog', 'wiki'])
+    assert.equal(choose(name, [B], { isRouted }), '10.48.1.0/24');
+});
+
+test("no new subnet lies in Tailscale's range, but a network that has one there keeps it", () => {
+  assert.equal(choose('shop', [A], { isRouted: () => true }), choose('shop', [A]));
+  const ranges = [{ token: parseIpv4('10.0.0.0'), size: 2 ** 24, free: 2 ** 24, known: true }];
+  const universe = parseCidr('10.0.0.0/8');
+  assert.match(`${choose('shop', [A], { universe, ranges })}`, /^172\.16\./);
+  const claims = [claim(B, 'shop', '100.112.7.0/24')];
+  assert.equal(choose('shop', [A, B], { claims }), '100.112.7.0/24');
 });
 
 test('every subnet stands for a part of the allocation range, whatever its size', async () => {
