@@ -88,7 +88,13 @@ export async function inspectHost(context: RouterContext) {
     config.kubernetes === null ? undefined : () => listPodNamesBySandboxId(procPath),
   );
   const found = addHostNetwork(context, engines, (bridgeMac) => chooseName(context, bridgeMac));
-  if (ipam !== null) await checkRangeOverlap(ipam, found.host, config.kubernetes !== null);
+  if (ipam !== null)
+    await checkRangeOverlap(
+      ipam,
+      found.host,
+      config.kubernetes !== null,
+      context.store.state.range === null,
+    );
   return found;
 }
 

@@ -6,9 +6,9 @@ import {
   ANY_ADDRESS,
   createRoutingRule,
   NO_SOURCE,
-  POLICY_ROUTING,
   type PolicyRoutingSpec,
 } from '../../host/linux/policy-routing.js';
+import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../host/linux/rule-order.js';
 import {
   EXIT_ROUTING_TABLE,
   PUBLICATION_ROUTING_TABLES,
@@ -18,11 +18,8 @@ import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
 import { type FamilyPlan, listNonClientNetworks, type Served } from './family-plan.js';
 import type { Publication } from './publication.js';
 
-const { priority: BY_MARK } = POLICY_ROUTING.publications;
-/** These rules precede an exit node's, which may refuse IPv6. */
-const BY_ADDRESS = POLICY_ROUTING.containers.priority - 1;
-/** These rules follow the main table (32766). */
-const LAST_RESORT = 32_768;
+const BY_MARK = EARLY_PRIORITIES.publications;
+const BY_ADDRESS = LATE_PRIORITIES.unmarkedReplies;
 
 /** Returns whether this host has the routing table of an exit node, but no route through it. */
 export function isExitBlocked(netns: NetnsHandle): boolean {
@@ -38,7 +35,7 @@ export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingS
       createRoutingRule(plan.family, {
         priority: BY_MARK,
         table: PUBLICATION_ROUTING_TABLES[index] as number,
-        mark: MARKS.firstPublicationServer + index,
+        mark: { value: MARKS.firstPublicationServer + index, mask: 0xffff_ffff },
       }),
     ),
     ...listFirstLookupRules(plan),
@@ -56,7 +53,7 @@ function listFirstLookupRules(plan: FamilyPlan): RoutingRule[] {
   if (address === null) return [];
   // A UDP socket that is bound to all addresses has no source address yet.
   const unbound = plan.family === 4 ? NO_SOURCE : ANY_ADDRESS[6];
-  const priority = plan.isExitBlocked ? BY_ADDRESS : LAST_RESORT;
+  const priority = plan.isExitBlocked ? BY_ADDRESS : LATE_PRIORITIES.afterMain;
   return plan.received.flatMap((each) => [
     createPortRule(plan, each, plan.family === 6 ? BY_ADDRESS : priority, toHostCidr(address)),
     ...(isUdp(each) ? [createPortRule(plan, each, priority, unbound)] : []),
@@ -78,7 +75,7 @@ export function compileWorkloadRouting(
       // A UDP socket that is bound to all addresses takes its source from the route.
       const unbound = plan.family === 4 ? NO_SOURCE : ANY_ADDRESS[6];
       return [
-        createPortRule(plan, each, BY_ADDRESS, toHostCidr(each.to)),
+        createPortRule(plan, each, EARLY_PRIORITIES.containers, toHostCidr(each.to)),
         ...(isUdp(each) ? [createPortRule(plan, each, BY_MARK, unbound)] : []),
       ];
     }),

@@ -18,6 +18,7 @@ import { createIpConfigurator, type IpConfigurator, readLink } from './ip-config
 import { createNetnsManager, monitorOf, type NetnsManager } from './netns-manager.js';
 import { type NftTool, nftTool } from './nft-tool.js';
 import { BpfOffloadGuard } from './offload-guard.js';
+import { isFollowedRoute } from './other-tunnels.js';
 import { kernelPacketTracer } from './packet-tracer.js';
 import { createSysctlFiles, type SysctlFiles } from './sysctl-files.js';
 
@@ -82,11 +83,13 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
         : 'not assigning IPv6 addresses to workloads on this host: IPv6 is disabled or unsupported',
     );
   }
+  const monitor = monitorOf(netns.host);
+  monitor.routeFilter = isFollowedRoute;
   return {
     // Workloads must be able to hold their IPv6 addresses even if the bridge's MTU is lowered
     // later.
     ip: createIpConfigurator(netns.host, canUseIpv6 && ipv6Range !== null ? IPV6_MIN_MTU : 0),
-    monitor: monitorOf(netns.host),
+    monitor,
     nft: nftTool,
     offloadGuard: new BpfOffloadGuard(netns.host, env),
     packetTracer: kernelPacketTracer,

@@ -10,7 +10,7 @@ import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.js';
 import type { Mac } from '../../lib/core/mac.js';
 import { Errno } from '../../lib/sys/libc.js';
 import { hasErrno } from '../../lib/sys/netlink/netlink.js';
-import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
+import { type RouteLookupPorts, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.js';
 import {
   type InterfaceAddress,
   type NetlinkLink,
@@ -27,6 +27,7 @@ import {
   type RouteState,
 } from './link-state.js';
 import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
+import { readTunnelRoutes } from './other-tunnels.js';
 import { syncOverlayRoutes } from './overlay-routes.js';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
 
@@ -63,6 +64,7 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0) {
     links: readLinks,
     link: readLink,
     routes: readRoutes,
+    vpnRoutes: readVpnRoutes,
     egressDevice: readEgressDevice,
     pinMtu: setFixedBridgeMtu,
     syncOverlayRoutes,
@@ -264,6 +266,12 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
       gateway,
     }));
   });
+
+/** Returns the routes that other VPNs keep outside the main table, except their default routes. */
+const readVpnRoutes = (netns: NetnsHandle): RouteState[] =>
+  withNetlink(netns, (netlink) => readTunnelRoutes(netlink, monitorOf(netns).interfaces().links))
+    .filter(({ table }) => table !== RT_TABLE_MAIN)
+    .map(({ destination, device }) => ({ destination, device, gateway: null }));
 
 /**
  * Sets a bridge's MTU, and stops the kernel from deriving the MTU from the bridge's ports. The

@@ -8,13 +8,8 @@ import type { Cidr } from '../../lib/core/ip.js';
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
 import type { RouteState } from './link-state.js';
 import { type NetnsHandle, withNetlink } from './netns-manager.js';
-import {
-  createRoutingRule,
-  NO_SOURCE,
-  POLICY_ROUTING,
-  readRules,
-  syncPolicyRouting,
-} from './policy-routing.js';
+import { createRoutingRule, NO_SOURCE, readRules, syncPolicyRouting } from './policy-routing.js';
+import { EARLY_PRIORITIES } from './rule-order.js';
 
 export interface LanRoutingPlan {
   /** The IPv4 routes to install. */
@@ -29,7 +24,7 @@ export interface LanRoutingPlan {
 export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean =>
   withNetlink(netns, (netlink) => {
     const table = LAN_ROUTING_TABLE;
-    const { priority } = POLICY_ROUTING.lan;
+    const priority = EARLY_PRIORITIES.lan;
     const routes = plan.routes.map(({ destination, gateway, device }): KernelRouteEntry => {
       return {
         destination,
@@ -41,7 +36,7 @@ export const syncLanRoutes = (netns: NetnsHandle, plan: LanRoutingPlan): boolean
     const rules = sources.map((source) => createRoutingRule(4, { priority, table, source }));
     if (plan.keepsExistingRoutes) {
       routes.unshift(...netlink.routes(4, table));
-      rules.unshift(...readRules(netlink, 'lan', 4));
+      rules.unshift(...readRules(netlink, 'lan', 4).map((rule) => ({ ...rule, priority })));
     }
     return syncPolicyRouting(netlink, {
       purpose: 'lan',

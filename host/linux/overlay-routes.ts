@@ -11,7 +11,7 @@
  *    from 0.0.0.0, or from the overlay address  OVERLAY   the connections that this host opens
  *    from a network that this host serves       OVERLAY   a gateway's replies to other hosts
  *    sent by this host                          main      replies; only more specific routes
- *    sent by this host                          REPLY     replies; a copy of the default route
+ *    sent by this host                          REPLY     replies; another VPN, or the default route
  *    all others                                 OVERLAY   forwarded packets
  *
  * IPv6 needs only the last rule, because no other network uses the overlay's prefix.
@@ -38,9 +38,9 @@ import {
   createRoutingRule,
   hasExactRules,
   NO_SOURCE,
-  POLICY_ROUTING,
   syncPolicyRouting,
 } from './policy-routing.js';
+import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.js';
 import { listMeshSourcePorts } from './underlay-routes.js';
 
 export interface OverlayRoutingPlan {
@@ -99,6 +99,13 @@ function listOverlayRoutes(
     interfaceIndex === bridge.index ||
     (gateway === null && cidrListIncludesCidr(on(interfaceIndex).map(networkOf), destination));
   return [
+    // On a host with VRFs, the rule for the `local` table may come after ours.
+    ...assigned.map(({ address }) => ({
+      destination: toHostCidr(address),
+      interfaceIndex: 0,
+      gateway: null,
+      isThrow: true,
+    })),
     // These are not copied, because another program may have replaced them in the main table.
     ...assigned.map((cidr) => ({
       destination: networkOf(cidr),
@@ -112,11 +119,12 @@ function listOverlayRoutes(
   ];
 }
 
-function buildRules(cidr: Cidr, { meshPort, servedNetworks }: OverlayRoutingPlan): RoutingRule[] {
+function buildRules(cidr: Cidr, plan: OverlayRoutingPlan): RoutingRule[] {
+  const { meshPort, servedNetworks, repliesOverUplink } = plan;
   const { address, prefixLength } = cidr;
   const rule = (step: number, table: number, fields: Partial<RoutingRule> = {}): RoutingRule =>
     createRoutingRule(ipFamily(address), {
-      priority: POLICY_ROUTING.overlay.priority + step,
+      priority: EARLY_PRIORITIES.overlay + step,
       table,
       destination: networkOf(cidr),
       ...fields,
@@ -125,6 +133,11 @@ function buildRules(cidr: Cidr, { meshPort, servedNetworks }: OverlayRoutingPlan
   if (isIpv6(address)) return [last];
   const isLocalOrigin = true;
   const [ports] = listMeshSourcePorts(meshPort);
+  const reply = rule(3, REPLY_ROUTING_TABLE, { isLocalOrigin });
+  const replies = [
+    ...skipEarlyRules([reply]),
+    { ...reply, priority: LATE_PRIORITIES.overlayReplies },
+  ];
   return [
     rule(0, RT_TABLE_MAIN, { isLocalOrigin, sourcePorts: ports }),
     rule(0, RT_TABLE_MAIN, { isLocalOrigin, destinationPorts: ports }),
@@ -132,7 +145,7 @@ function buildRules(cidr: Cidr, { meshPort, servedNetworks }: OverlayRoutingPlan
       rule(1, OVERLAY_ROUTING_TABLE, { source }),
     ),
     rule(2, RT_TABLE_MAIN, { isLocalOrigin, suppressPrefixLength: prefixLength }),
-    rule(3, REPLY_ROUTING_TABLE, { isLocalOrigin }),
+    ...(repliesOverUplink ? replies : []),
     last,
   ];
 }

@@ -36,27 +36,25 @@ import {
 } from '../../lib/sys/netlink/route-messages.js';
 import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { type NetnsHandle, withNetlink } from './netns-manager.js';
+import { EARLY_PRIORITIES, hasEarlyPriority, planEarlyRules } from './rule-order.js';
 
-/**
- * The first `ip rule` priority and the routing tables of each purpose, in order of evaluation. The
- * rules come just before the main table (32766), so that other programs' rules take precedence.
- */
-export const POLICY_ROUTING = {
-  /** Two priorities. */
-  nodes: { priority: 32_747, tables: [NODE_DETOUR_ROUTING_TABLE, NODE_ROUTING_TABLE] },
-  /** Replies that have no mark yet use 32758, and 32768 after the main table. */
-  publications: { priority: 32_749, tables: PUBLICATION_ROUTING_TABLES },
-  /** Three priorities. They move ahead of any rule that diverts traffic over the overlay. */
-  underlay: { priority: 32_750, tables: [UNDERLAY_ROUTING_TABLE] },
-  containers: { priority: 32_759, tables: [CONTAINER_ROUTING_TABLE] },
-  lan: { priority: 32_760, tables: [LAN_ROUTING_TABLE] },
-  exit: { priority: 32_761, tables: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE] },
-  /** Five priorities, of which the first is shared. Some of the rules look up the main table. */
-  overlay: { priority: 32_761, tables: [OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE] },
+/** The routing tables of each purpose. rule-order.ts explains the order of the rules. */
+const ROUTING_TABLES = {
+  nodes: [NODE_DETOUR_ROUTING_TABLE, NODE_ROUTING_TABLE],
+  publications: PUBLICATION_ROUTING_TABLES,
+  underlay: [UNDERLAY_ROUTING_TABLE],
+  containers: [CONTAINER_ROUTING_TABLE],
+  lan: [LAN_ROUTING_TABLE],
+  exit: [EXIT_ROUTING_TABLE, EXIT_DNS_ROUTING_TABLE],
+  /** Some of its rules look up the main table. */
+  overlay: [OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE],
 } as const;
 
-type RoutingPurpose = keyof typeof POLICY_ROUTING;
-const PURPOSES = Object.keys(POLICY_ROUTING) as RoutingPurpose[];
+type RoutingPurpose = keyof typeof ROUTING_TABLES;
+const PURPOSES = Object.keys(ROUTING_TABLES) as RoutingPurpose[];
+const OWN_TABLES: readonly number[] = Object.values(ROUTING_TABLES).flat();
+
+export const isOwnTable = (table: number): boolean => OWN_TABLES.includes(table);
 
 export interface PolicyRoutingSpec {
   readonly purpose: RoutingPurpose;
@@ -135,7 +133,7 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
             ({ priority }) => `IPv${family} rule ${priority}`,
           ),
         ),
-        ...POLICY_ROUTING[purpose].tables.flatMap((table) =>
+        ...ROUTING_TABLES[purpose].flatMap((table) =>
           netlink
             .routes(family, table)
             .map(({ destination }) => `${formatCidr(destination)} in table ${table}`),
@@ -149,13 +147,14 @@ export const describePolicyRouting = (netns: NetnsHandle): string[] =>
  * The overlay's rules for the main table are recognised by their `protocol` attribute, or else by their
  * destination, because tools that save and restore rules may drop that attribute.
  */
-export function readRules(
+export const readRules = (
   netlink: RouteNetlink,
   purpose: RoutingPurpose,
   family: Family,
-): RoutingRule[] {
-  const all = netlink.rules(family);
-  const tables: readonly number[] = POLICY_ROUTING[purpose].tables;
+): RoutingRule[] => selectRules(netlink.rules(family), purpose);
+
+function selectRules(all: readonly RoutingRule[], purpose: RoutingPurpose): RoutingRule[] {
+  const tables: readonly number[] = ROUTING_TABLES[purpose];
   const rules = all.filter(({ table }) => tables.includes(table));
   if (purpose !== 'overlay') return rules;
   const ranges = rules.map(({ destination }) => formatCidr(destination));
@@ -170,26 +169,63 @@ export function readRules(
 
 type RuleSpec = Omit<PolicyRoutingSpec, 'routes'>;
 
-function compareRules(
-  netlink: RouteNetlink,
-  { purpose, families, rules }: RuleSpec,
-): { missing: RoutingRule[]; stale: RoutingRule[] } {
-  const missing = new Map(rules.map((rule) => [ruleKey(rule), rule]));
+interface RuleChanges {
+  readonly missing: readonly RoutingRule[];
+  readonly stale: readonly RoutingRule[];
+}
+
+/** Returns the router's installed rules, and a function that moves a rule if it is an early one. */
+function readRuleOrder(netlink: RouteNetlink, family: Family) {
+  const all = netlink.rules(family);
+  const own = PURPOSES.flatMap((purpose) => selectRules(all, purpose));
+  const move = planEarlyRules(all.filter((rule) => !own.includes(rule)));
+  // The underlay's lookups have the priority that underlay-routes.ts gives them.
+  const isEarly = (rule: RoutingRule): boolean =>
+    hasEarlyPriority(rule) && (rule.table !== UNDERLAY_ROUTING_TABLE || rule.action !== undefined);
+  return { own, place: (rule: RoutingRule): RoutingRule => (isEarly(rule) ? move(rule) : rule) };
+}
+
+function compareRules(netlink: RouteNetlink, { purpose, families, rules }: RuleSpec): RuleChanges {
+  const missing = new Map<string, RoutingRule>();
   const stale: RoutingRule[] = [];
-  for (const rule of families.flatMap((family) => readRules(netlink, purpose, family))) {
-    if (!missing.delete(ruleKey(rule))) stale.push(rule);
+  for (const family of families) {
+    const { own, place } = readRuleOrder(netlink, family);
+    const wanted = rules.filter(({ source }) => ipFamily(source.address) === family).map(place);
+    for (const rule of wanted) missing.set(ruleKey(rule), rule);
+    for (const rule of selectRules(own, purpose)) {
+      if (!missing.delete(ruleKey(rule))) stale.push(rule);
+    }
   }
   return { missing: [...missing.values()], stale };
 }
 
 function syncRules(netlink: RouteNetlink, spec: RuleSpec, beforeAdding: () => void): boolean {
-  const { missing, stale } = compareRules(netlink, spec);
-  if (missing.length > 0) beforeAdding();
+  if (hasExactRules(netlink, spec)) return false;
+  if (spec.rules.length > 0) {
+    moveEarlyRules(netlink);
+    if (compareRules(netlink, spec).missing.length > 0) beforeAdding();
+  }
+  replaceRules(netlink, compareRules(netlink, spec));
+  return true;
+}
+
+/** Moves the early rules of all purposes to their place, which keeps them in their order. */
+export function moveEarlyRules(netlink: RouteNetlink): void {
+  for (const family of FAMILIES) {
+    const { own, place } = readRuleOrder(netlink, family);
+    const stale = own.filter((rule) => place(rule).priority !== rule.priority);
+    const staying = new Set(own.map(ruleKey));
+    const missing = stale.map(place).filter((rule) => !staying.has(ruleKey(rule)));
+    replaceRules(netlink, { missing, stale });
+  }
+}
+
+function replaceRules(netlink: RouteNetlink, { missing, stale }: RuleChanges): void {
   // Add before deleting, so that no packet misses both the old rule and its replacement. The kernel
   // takes a rule without an address for a duplicate of one with an address (`rule_exists`), so such
   // a rule has to wait until the old one is gone.
   const deferred: RoutingRule[] = [];
-  for (const rule of missing) {
+  for (const rule of missing.toSorted(compareForAdding)) {
     try {
       netlink.addRule(rule);
     } catch (error) {
@@ -197,15 +233,19 @@ function syncRules(netlink: RouteNetlink, spec: RuleSpec, beforeAdding: () => vo
       deferred.push(rule);
     }
   }
-  for (const rule of stale) netlink.deleteRule(rule);
+  // A rule that makes an exception to later ones must outlast them.
+  for (const rule of stale.toSorted((a, b) => b.priority - a.priority)) netlink.deleteRule(rule);
   for (const rule of deferred) netlink.addRule(rule);
-  return missing.length + stale.length > 0;
 }
+
+/** Sorts rules by priority, except that the target of a jump comes before that jump. */
+const compareForAdding = (a: RoutingRule, b: RoutingRule): number =>
+  Number(b.action === 'nop') - Number(a.action === 'nop') || a.priority - b.priority;
 
 function syncTables(netlink: RouteNetlink, spec: PolicyRoutingSpec): boolean {
   let hasChanged = false;
   for (const family of spec.families) {
-    for (const table of POLICY_ROUTING[spec.purpose].tables) {
+    for (const table of ROUTING_TABLES[spec.purpose]) {
       if (syncTable(netlink, family, table, spec.routes[table] ?? [])) hasChanged = true;
     }
   }
@@ -251,7 +291,7 @@ export function uniqueByDestination(routes: readonly KernelRouteEntry[]): Kernel
   return [...found.values()];
 }
 
-/** Identifies a rule. It omits the fields that are not listed, and `protocol`, which may be lost. */
+/** Identifies a rule. It omits `protocol`, which may be lost. */
 const ruleKey = (rule: RoutingRule): string =>
   JSON.stringify([
     rule.priority,
@@ -262,6 +302,10 @@ const ruleKey = (rule: RoutingRule): string =>
     rule.suppressPrefixLength,
     rule.sourcePorts,
     rule.destinationPorts,
+    rule.mark?.value,
+    rule.mark?.mask,
+    rule.inputInterface,
+    rule.action,
   ]);
 
 const routeKey = ({ destination, interfaceIndex, gateway, source }: KernelRouteEntry): string =>
@@ -279,7 +323,7 @@ export const syncContainerRoutes = (
 ): boolean =>
   withNetlink(netns, (netlink) => {
     const table = CONTAINER_ROUTING_TABLE;
-    const { priority } = POLICY_ROUTING.containers;
+    const priority = EARLY_PRIORITIES.containers;
     const interfaceIndex = netlink.link(bridge).index;
     const sources = address === undefined ? [] : [NO_SOURCE, { address, prefixLength: 32 }];
     return syncPolicyRouting(netlink, {

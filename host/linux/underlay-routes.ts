@@ -3,9 +3,9 @@
  * overlay, such as a default route through another host. While such a route exists, or the host
  * uses an exit node, traffic to and from the router's ports uses a separate routing table. That
  * table contains the host's underlay routes, including any route that the user's route replaced.
+ * Its rules follow those of other VPNs, so a peer whose address is on a tunnel is reached there.
  */
 import {
-  CONTAINER_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   UNDERLAY_ROUTING_TABLE,
@@ -35,10 +35,11 @@ import { type NetnsHandle, withNetlink } from './netns-manager.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
-  POLICY_ROUTING,
+  isOwnTable,
   syncPolicyRouting,
   uniqueByDestination,
 } from './policy-routing.js';
+import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.js';
 
 /**
  * The number of consecutive priorities that the underlay routing rules occupy. The rules that match
@@ -54,14 +55,6 @@ const PORTS = 3;
 /** The ports below the kernel's default range of ephemeral ports. */
 const SERVER_PORTS: PortRange = { first: 1, last: 32_767 };
 const LOOPBACK = 1;
-const KNOWN_TABLES = [
-  ...BUILTIN_ROUTING_TABLE_IDS,
-  CONTAINER_ROUTING_TABLE,
-  ...POLICY_ROUTING.nodes.tables,
-  ...POLICY_ROUTING.overlay.tables,
-  ...POLICY_ROUTING.publications.tables,
-  UNDERLAY_ROUTING_TABLE,
-];
 /**
  * Maximum number of underlay addresses to add rules for. Each rule slows down local route lookups.
  */
@@ -113,7 +106,9 @@ export class UnderlayRouteManager {
     // all traffic on the router's port numbers, and a connection to a workload may happen to use
     // one of those ports.
     const toOverlay = over.filter((route) => isOverlaySubnet(route.destination, plan));
-    const overlayRules = rulesOver(netlink, family, overlay, plan);
+    const lookups = netlink.rules(family).filter(({ action }) => action === undefined);
+    const overlayRules = rulesOver(netlink, family, lookups, overlay, plan);
+    const hasLans = lookups.some(({ table }) => table === LAN_ROUTING_TABLE);
     const usesExitNode = netlink.routes(family, EXIT_ROUTING_TABLE).length > 0;
     const isDiverted = usesExitNode || over.length > toOverlay.length || overlayRules.length > 0;
     const devices = new Set(links.flatMap(({ index }) => (overlay.has(index) ? [] : index)));
@@ -137,14 +132,18 @@ export class UnderlayRouteManager {
     // The kernel rejects a route over an interface that is down. Such a route stays remembered.
     const down = new Set(links.flatMap(({ index, isUp }) => (isUp ? [] : index)));
     const usable = wanted.filter(({ interfaceIndex }) => !down.has(interfaceIndex));
-    const localAddresses = isDiverted ? listUnderlayAddresses(netlink, family, devices) : [];
+    const isNeeded = isDiverted || hasLans;
+    const localAddresses = isNeeded ? listUnderlayAddresses(netlink, family, devices) : [];
     const first = Math.min(
-      POLICY_ROUTING.underlay.priority,
+      LATE_PRIORITIES.underlay,
       ...overlayRules.map((rule) => rule.priority - PRIORITIES),
     );
-    const rules = isDiverted
+    const own = isNeeded
       ? rulesFor(family, plan, localAddresses, Math.max(first, 1), usesExitNode)
       : [];
+    // The rules of `weave route` come early, and their routes would capture or block the mesh.
+    const skips = hasLans ? own.map((rule) => ({ ...rule, priority: EARLY_PRIORITIES.mesh })) : [];
+    const rules = [...(isDiverted ? own : []), ...skipEarlyRules(skips)];
     const routes = { [UNDERLAY_ROUTING_TABLE]: isDiverted ? [...usable, last] : [] };
     syncPolicyRouting(netlink, { purpose: 'underlay', families: [family], routes, rules });
     return uniqueByDestination([...others, ...kept]);
@@ -168,30 +167,25 @@ function overlayDevices(
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 
-/**
- * Returns the policy routing rules that send external traffic over the overlay. The rules that
- * `weave route` installs are always included, because their unreachable routes would otherwise
- * block mesh connections.
- */
-const rulesOver = (
+/** Returns other programs' policy routing rules that send external traffic over the overlay. */
+function rulesOver(
   netlink: RouteNetlink,
   family: Family,
+  rules: readonly RoutingRule[],
   overlay: ReadonlySet<number>,
   plan: UnderlayRoutingPlan,
-): readonly RoutingRule[] =>
-  netlink
-    .rules(family)
-    .filter(({ table }) => !KNOWN_TABLES.includes(table))
+): readonly RoutingRule[] {
+  const leadsOverOverlay = (table: number): boolean =>
+    [...overlay]
+      .flatMap((device) => netlink.routes(family, table, device))
+      .some(({ destination }) => !isOverlaySubnet(destination, plan));
+  const tables = [...new Set(rules.map(({ table }) => table))]
     .filter(
-      ({ table }) =>
-        table === LAN_ROUTING_TABLE ||
-        netlink
-          .routes(family, table)
-          .some(
-            (route) =>
-              overlay.has(route.interfaceIndex) && !isOverlaySubnet(route.destination, plan),
-          ),
-    );
+      (table) => table !== 0 && !BUILTIN_ROUTING_TABLE_IDS.includes(table) && !isOwnTable(table),
+    )
+    .filter(leadsOverOverlay);
+  return rules.filter(({ table }) => tables.includes(table));
+}
 
 const isOverlaySubnet = (destination: Cidr, plan: UnderlayRoutingPlan): boolean =>
   isLinkLocal(destination) ||

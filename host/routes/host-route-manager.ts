@@ -19,7 +19,8 @@ import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { sh } from '../../lib/core/shell.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
-import { syncContainerRoutes } from '../linux/policy-routing.js';
+import { withNetlink } from '../linux/netns-manager.js';
+import { moveEarlyRules, syncContainerRoutes } from '../linux/policy-routing.js';
 import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.js';
 import {
   describeAddressConflicts,
@@ -120,7 +121,7 @@ export class HostRouteManager {
    */
   setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): Ip[] {
     if (this.#isStopped || this.#hasTooManyRoutes) return [];
-    const foreign = this.#nonOverlayRoutes();
+    const foreign = [...this.#nonOverlayRoutes(), ...this.#vpnRoutes()];
     const destinations = addresses
       .filter((address) => !this.#neighbours.includes(address))
       .map(toHostCidr)
@@ -162,13 +163,18 @@ export class HostRouteManager {
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
     const exposed = this.exposedCidrs();
     this.#restore(exposed, all);
+    withNetlink(netns.host, moveEarlyRules);
     try {
       this.#syncUnderlayRoutes(exposed);
     } finally {
       this.#syncOverlayRoutes(true);
     }
     const deviceTo = (address: Ip): string => ip.egressDevice(netns.host, address);
-    const parts = describeRoutesShadowingOverlay(exposed, foreign, deviceTo);
+    const parts = describeRoutesShadowingOverlay(
+      exposed,
+      [...foreign, ...this.#vpnRoutes()],
+      deviceTo,
+    );
     this.#conflicts =
       parts.length > 0 ? parts : describeIpRulesShadowingOverlay(exposed, this.#bridge, deviceTo);
   }
@@ -288,9 +294,20 @@ export class HostRouteManager {
   /**
    * Describes the host's other routes that overlap the network, for example `10.40.0.0/16 over
    * "eth1"`.
+   * @param includesVpns Whether to include the routes that VPNs keep outside the main table.
    */
-  describeOverlaps(network: Cidr): string[] {
-    return describeOverlappingRoutes(network, this.#nonOverlayRoutes());
+  describeOverlaps(network: Cidr, includesVpns: boolean): string[] {
+    // A VPN's route to exactly this network is how its devices reach the overlay through a gateway.
+    const vpnRoutes = (includesVpns ? this.#vpnRoutes() : []).filter(
+      ({ destination }) => !cidrListIncludesCidr([network], destination),
+    );
+    return describeOverlappingRoutes(network, [...this.#nonOverlayRoutes(), ...vpnRoutes]);
+  }
+
+  /** Returns a function that tells whether a network overlaps a snapshot of the other routes. */
+  createOverlapChecker(): (network: Cidr) => boolean {
+    const routes = [...this.#nonOverlayRoutes(), ...this.#vpnRoutes()];
+    return (network) => describeOverlappingRoutes(network, routes).length > 0;
   }
 
   /** Returns this host's overlay addresses, including the derived IPv6 ones. */
@@ -301,6 +318,10 @@ export class HostRouteManager {
   #routes(): readonly RouteState[] {
     const { ip, netns } = this.#context;
     return [...ip.routes(netns.host, 4), ...ip.routes(netns.host, 6)];
+  }
+
+  #vpnRoutes(): readonly RouteState[] {
+    return this.#context.ip.vpnRoutes(this.#context.netns.host);
   }
 
   #nonOverlayRoutes(routes = this.#routes()): readonly RouteState[] {

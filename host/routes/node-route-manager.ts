@@ -31,7 +31,8 @@ import type { NodeAddresses } from '../firewall/ruleset-input.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { NODE_VETH } from '../linux/interface-names.js';
 import { withNetlink } from '../linux/netns-manager.js';
-import { createRoutingRule, POLICY_ROUTING, syncPolicyRouting } from '../linux/policy-routing.js';
+import { createRoutingRule, syncPolicyRouting } from '../linux/policy-routing.js';
+import { EARLY_PRIORITIES } from '../linux/rule-order.js';
 
 export interface NodeRoute {
   readonly address: Ip;
@@ -104,18 +105,18 @@ export class NodeRouteManager {
       const families = FAMILIES.filter((family) =>
         subnets.some(({ address }) => ipFamily(address) === family),
       );
-      const { priority } = POLICY_ROUTING.nodes;
+      const priority = EARLY_PRIORITIES.nodes;
       const rules = families.flatMap((family) => [
         createRoutingRule(family, {
           priority,
           table: NODE_DETOUR_ROUTING_TABLE,
-          markField: NODE_MARKS.detour,
+          mark: NODE_MARKS.detour,
           inputInterface: config.bridge,
         }),
         createRoutingRule(family, {
           priority: priority + 1,
           table: NODE_ROUTING_TABLE,
-          markField: NODE_MARKS.direct,
+          mark: NODE_MARKS.direct,
         }),
       ]);
       syncPolicyRouting(netlink, { purpose: 'nodes', families: FAMILIES, routes, rules });

@@ -14,6 +14,7 @@ import {
 import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
 import type { Problem } from '../../lib/core/problem.js';
 import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
+import { isSpecificRoute } from '../linux/other-tunnels.js';
 import { OVERLAY_SHADOWED } from '../problems.js';
 
 /** Maximum number of conflicting routes to report for each network. */
@@ -26,16 +27,13 @@ const MAX_SHOWN = 5;
 const OTHER_CNI_INTERFACES =
   /^(cni0|flannel|cali|vxlan\.calico|tunl0|cilium|kube-bridge|antrea|ovn)/;
 
-/** Returns false for a default route, and for the two /1 routes that VPNs use in its place. */
-const isSpecific = ({ destination }: RouteState): boolean => destination.prefixLength > 1;
-
 /** Describes the routes that overlap the network, for example `10.40.0.0/16 over "eth1"`. */
 export function describeOverlappingRoutes(
   network: Cidr,
   otherRoutes: readonly RouteState[],
 ): string[] {
   return otherRoutes
-    .filter(isSpecific)
+    .filter(isSpecificRoute)
     .filter(({ destination }) => cidrsOverlap(network, destination))
     .map(
       ({ destination, device }) =>
@@ -52,7 +50,7 @@ export function describeOverlappingRoutes(
 /** Returns a message for each route that sends the address to another interface. */
 export function describeAddressConflicts(cidr: Cidr, otherRoutes: readonly RouteState[]): string[] {
   return otherRoutes
-    .filter((route) => isSpecific(route) && cidrContains(route.destination, cidr.address))
+    .filter((route) => isSpecificRoute(route) && cidrContains(route.destination, cidr.address))
     .map(({ destination, device }) => {
       const address = formatCidr(cidr);
       const network = formatRouteDestination(destination);

@@ -209,7 +209,7 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
     });
 
     await t.test('a deleted veth and rule are restored, and no node has a problem', async () => {
-      await first.exec(['sh', '-c', 'ip link del vethwe-node-tx; ip rule del priority 32747']);
+      await first.exec(['sh', '-c', 'ip link del vethwe-node-tx; ip rule del table 22362']);
       assert.deepEqual(await readable(() => expectRows(sample)), []);
       for (const node of nodes) {
         await waitFor(`a healthy ${node.name}`, LIMIT_MS, async () => {

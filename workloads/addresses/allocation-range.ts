@@ -71,15 +71,18 @@ export function resolveEffectiveIpamConfig(
 
 /**
  * Prevents the router from starting if the allocation range overlaps a host route.
+ * @param isFirstStart Whether the tables of other VPNs count too. Their routes come from other
+ *   machines at any time, so on later starts they only cause a warning.
  * @throws {RequestError} `ipalloc-overlap`, naming the range and the route.
  */
 export async function checkRangeOverlap(
   config: Pick<IpamConfig, 'allowOverlap' | 'universe'>,
   host: { readonly routes: Pick<HostNetwork['routes'], 'describeOverlaps'> },
   isKubernetes: boolean,
+  isFirstStart = false,
 ): Promise<void> {
   if (config.allowOverlap) return;
-  const [route] = host.routes.describeOverlaps(config.universe);
+  const [route] = host.routes.describeOverlaps(config.universe, isFirstStart);
   if (route === undefined) return;
   const overlap = `${formatCidr(config.universe)} overlaps this host's route to ${route}`;
   throw new RequestError(

@@ -214,7 +214,7 @@ export class NetworkCoordinator {
       universe: ipam.universe,
       ranges: ipam.client.status().entries,
       claims: this.#ipv4Claims,
-      isRouted: (range) => host.routes.describeOverlaps(range).length > 0,
+      isRouted: host.routes.createOverlapChecker(),
     });
     const settings = networks.get(id);
     if (subnet === null || settings === null) throw createNoSubnetError(name);

@@ -130,6 +130,13 @@ const perNetwork = (
 const matchPeerLookup = ({ routerUid }: ExitPlan): string =>
   `udp dport 53 meta mark ${PEER_LOOKUP_MARK} meta skuid ${routerUid}`;
 
+/**
+ * Matches this host's packets for Tailscale's resolver, which runs on this host too. The queries that
+ * it forwards use the exit node. Source: Tailscale's net/tsaddr.
+ */
+const matchMagicDns = (family: Family): string =>
+  `oifname "tailscale*" ${KEYWORDS[family]} daddr ${family === 4 ? '100.100.100.100' : 'fd7a:115c:a1e0::53'}`;
+
 function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
   const { bridge, internalNetworks, routerUid, firstEphemeralPort } = plan;
   const highPorts = plan.listeningPorts.filter((port) => port >= firstEphemeralPort);
@@ -150,6 +157,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
         `oifname { "lo", "${bridge.name}", "${NODE_VETH.entry}" } accept`,
         `${matchPeerLookup(plan)} accept`,
+        `${matchMagicDns(family)} accept`,
         `${TCP_OR_UDP} th dport { 53, 853 } ${drop('exit-leak')}`,
         ...perNetwork(family, 'daddr', EXIT_NODE_BYPASS_NETWORKS, 'accept'),
         // Conntrack can get the direction wrong if it picks up a connection mid-stream, so the
@@ -226,7 +234,11 @@ function natChains(plan: ExitPlan): NftChains {
     },
     'host-dns': {
       hook: stage('ip.output.exit-dns'),
-      rules: [`${matchPeerLookup(plan)} return`, `${isDns} goto redirect-dns`],
+      rules: [
+        `${matchPeerLookup(plan)} return`,
+        `${matchMagicDns(4)} return`,
+        `${isDns} goto redirect-dns`,
+      ],
     },
     'workload-dns': {
       hook: stage('ip.prerouting.exit-dns'),

@@ -15,9 +15,9 @@ import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager
 import {
   ANY_ADDRESS,
   createRoutingRule,
-  POLICY_ROUTING,
   type PolicyRoutingSpec,
 } from '../../../host/linux/policy-routing.js';
+import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../../host/linux/rule-order.js';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
 import {
   EXIT_DNS_ROUTING_TABLE,
@@ -43,6 +43,8 @@ import {
 
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
 const PREROUTING = 0;
+/** The mark of the packets that carry Tailscale's tunnels. Source: its tsconst/linuxfw.go. */
+const TAILSCALE_BYPASS_MARK = { value: 0x8_0000, mask: 0xff_0000 };
 
 /** Builds the description of the exit's traffic from the host's interfaces and LAN routes. */
 export function readExitPlan(
@@ -124,12 +126,19 @@ function routesFor(
 }
 
 function rulesFor(family: Family): RoutingRule[] {
-  const common = { priority: POLICY_ROUTING.exit.priority, withoutMarkBits: MARK_BITS.exitInbound };
+  const { value, mask } = TAILSCALE_BYPASS_MARK;
   const destinationPorts = { first: 53, last: 53 };
   return [
+    { priority: LATE_PRIORITIES.exit, mark: { value: 0, mask: MARK_BITS.exitInbound } },
+    // Tailscale's own rule would send these packets to the uplink, where they are dropped as leaks.
+    {
+      priority: EARLY_PRIORITIES.tailscaleUnderlay,
+      mark: { value, mask: mask | MARK_BITS.exitInbound },
+    },
+  ].flatMap((common) => [
     createRoutingRule(family, { ...common, table: EXIT_ROUTING_TABLE }),
     createRoutingRule(family, { ...common, table: EXIT_DNS_ROUTING_TABLE, destinationPorts }),
-  ];
+  ]);
 }
 
 /** Reads the exit node's address from the kernel's routes. Returns null if no route uses one. */

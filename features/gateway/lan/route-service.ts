@@ -16,7 +16,7 @@ import {
 import { isDockerBridge } from '../../../lib/core/containers.js';
 import { errorText } from '../../../lib/core/errors.js';
 import { deferFirewallError } from '../../../lib/core/io/commit-barrier.js';
-import { type Cidr, formatCidr, type Ip } from '../../../lib/core/ip.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.js';
 import type { Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
@@ -273,7 +273,7 @@ export class LanRouteService {
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
   async diagnose(rules: PingRules | null): Promise<Problem[]> {
     const { ip, netns } = this.#context.hostDeps;
-    const localRoutes = ip.routes(netns.host).filter((route) => !isDefaultRoute(route));
+    const localRoutes = this.#readHostSnapshot().routes.filter((route) => !isDefaultRoute(route));
     const host = {
       bridge: this.#context.config.bridge,
       localRoutes: localRoutes.map(({ destination }) => destination),
@@ -293,7 +293,10 @@ export class LanRouteService {
       allocationRange: ipam?.universe ?? null,
       exposedCidrs: listExposedCidrs(this.#context),
       links: ip.links(netns.host),
-      routes: ip.routes(netns.host),
+      routes: [
+        ...ip.routes(netns.host),
+        ...ip.vpnRoutes(netns.host).filter(({ destination }) => !isIpv6(destination.address)),
+      ],
     };
   }
 }

@@ -5,6 +5,7 @@
  */
 
 import * as z from 'zod';
+import { readTunnelRoutes } from '../../../host/linux/other-tunnels.js';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
 import { DurableFile } from '../../../lib/core/io/durable-file.js';
@@ -83,7 +84,11 @@ export class PodRange {
       proxy: await readKubeProxyRanges(),
       slices: parseCidrs(pods),
       taken: parseCidrs([...nodes, ...services]),
-      routes: withRouteNetlink((netlink) => netlink.routes(4).map((route) => route.destination)),
+      routes: withRouteNetlink((netlink) =>
+        [...netlink.routes(4), ...readTunnelRoutes(netlink, netlink.links())].map(
+          (route) => route.destination,
+        ),
+      ),
     });
   }
 

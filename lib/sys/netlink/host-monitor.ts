@@ -11,13 +11,13 @@ import { SysError } from '../../core/errors.js';
 import { waitReadable } from './netlink-event-socket.js';
 import { NftablesEvents, type NftablesTableChange } from './nftables-events.js';
 import { readNftablesGeneration } from './nftables-listing.js';
-import { RouteEvents } from './route-events.js';
+import { type RouteChange, RouteEvents } from './route-events.js';
 import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetlink.js';
 
 /**
  * - `interfaces`: any interface or address.
  * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
- * - `anything`: those, every route, and the ruleset.
+ * - `anything`: those, every route that the filter passes, and the ruleset.
  */
 export type HostTopic = 'interfaces' | 'paths' | 'anything';
 
@@ -26,6 +26,12 @@ export interface HostInterfaces {
   readonly links: readonly NetlinkLink[];
   readonly addresses: readonly InterfaceAddress[];
 }
+
+/** @param findLink Returns an interface as it was last read, or undefined. */
+type RouteFilter = (
+  change: RouteChange,
+  findLink: (index: number) => NetlinkLink | undefined,
+) => boolean;
 
 /** @param changes The changed tables, or null if events were lost. */
 type TableListener = (changes: readonly NftablesTableChange[] | null) => void;
@@ -45,6 +51,8 @@ const isAnnounced = ({ kind, isUp, hasCarrier, peerNetnsId }: NetlinkLink): bool
   kind === 'veth' && isUp && hasCarrier && peerNetnsId !== null;
 
 export class HostMonitor {
+  /** Selects the routes whose changes count. A routing daemon may change others all the time. */
+  routeFilter: RouteFilter = () => true;
   readonly #enter: <T>(work: () => T) => T;
   readonly #listeners = new Map<() => void, HostTopic>();
   readonly #tableListeners = new Set<TableListener>();
@@ -165,7 +173,9 @@ export class HostMonitor {
   #readRouteEvents(): void {
     const events = this.#sockets?.routes.read();
     if (events === null) this.#forgetInterfaces();
-    for (const { subject, linkIndex, affectsPaths } of events ?? []) {
+    const findLink = (index: number): NetlinkLink | undefined => this.#links?.get(index);
+    for (const { subject, linkIndex, affectsPaths, routes } of events ?? []) {
+      if (routes.length > 0 && !routes.some((each) => this.routeFilter(each, findLink))) continue;
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
       if (this.#staleLinks.size > MAX_SINGLE_READS) this.#links = null;

@@ -31,6 +31,7 @@ import {
 
 const NETLINK_CAP_ACK = 10;
 const NETLINK_EXT_ACK = 11;
+const NETLINK_GET_STRICT_CHK = 12;
 const NLMSGERR_ATTR_MSG = 1;
 /** Size of an error message body: the errno followed by the request's header. */
 const ERROR_BYTES = 4 + 16;
@@ -83,6 +84,19 @@ export class Netlink {
       readConsistentDump(() => this.#exchange(makeRequest(), operation)),
       operation,
     );
+  }
+
+  /**
+   * Like `dump`, but the kernel returns only what matches the request's attributes. Kernels before
+   * 4.20 ignore them, so the caller must filter too.
+   */
+  filteredDump(makeRequest: () => NetlinkWriter, operation: string): NetlinkMessage[] {
+    trySetIntSocketOption(this.#fd, SOL_NETLINK, NETLINK_GET_STRICT_CHK, 1);
+    try {
+      return this.dump(makeRequest, operation);
+    } finally {
+      trySetIntSocketOption(this.#fd, SOL_NETLINK, NETLINK_GET_STRICT_CHK, 0);
+    }
   }
 
   #exchange(writer: NetlinkWriter, operation: string): NetlinkMessage[] {

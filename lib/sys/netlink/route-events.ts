@@ -12,6 +12,7 @@ import {
   parseNetlinkMessages,
   parseStringAttribute,
 } from './netlink-message.js';
+import { type KernelRouteEntry, parseRoutes, parseRouteTable } from './route-messages.js';
 
 const RTNLGRP = {
   link: 1,
@@ -26,6 +27,7 @@ const RTM_NEWLINK = 16;
 const RTM_DELLINK = 17;
 const RTM_NEWADDR = 20;
 const RTM_DELADDR = 21;
+const RTM_ROUTES = [24, 25];
 const RTM_RULES = [32, 33];
 const ADDRESS_BODY_BYTES = 8;
 const IFA_CACHEINFO = 6;
@@ -48,12 +50,20 @@ const IFF_UP = 1;
  */
 const MAX_DATAGRAMS = 1_000;
 
+/** One next hop of a route that has been added or deleted. */
+export interface RouteChange {
+  readonly table: number;
+  readonly route: KernelRouteEntry;
+}
+
 export interface RouteEvent {
   /** A routing rule counts as a route. */
   readonly subject: 'link' | 'address' | 'route';
   /** The interface of a `link` event. */
   readonly linkIndex: number;
   readonly affectsPaths: boolean;
+  /** The next hops of a route. Other events have none. */
+  readonly routes: readonly RouteChange[];
 }
 
 export class RouteEvents {
@@ -76,9 +86,16 @@ function toEvent(message: { readonly type: number; readonly body: Buffer }): Rou
   const { type, body } = message;
   const affectsPaths = isRelevant(message);
   if (type === RTM_NEWLINK || type === RTM_DELLINK)
-    return { subject: 'link', linkIndex: body.readUInt32LE(4), affectsPaths };
+    return { subject: 'link', linkIndex: body.readUInt32LE(4), affectsPaths, routes: [] };
   const isAddress = type === RTM_NEWADDR || type === RTM_DELADDR;
-  return { subject: isAddress ? 'address' : 'route', linkIndex: 0, affectsPaths };
+  const routes = RTM_ROUTES.includes(type) ? parseRouteChanges(body) : [];
+  return { subject: isAddress ? 'address' : 'route', linkIndex: 0, affectsPaths, routes };
+}
+
+function parseRouteChanges(body: Buffer): RouteChange[] {
+  const table = parseRouteTable(body);
+  const family = body.readUInt8(0) === AF_INET6 ? 6 : 4;
+  return parseRoutes(body, family, table).map((route) => ({ table, route }));
 }
 
 /**

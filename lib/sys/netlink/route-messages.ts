@@ -39,6 +39,7 @@ const FRA = {
   destination: 1,
   source: 2,
   inputName: 3,
+  goto: 4,
   priority: 6,
   maxIgnoredPrefix: 14,
   mark: 10,
@@ -48,7 +49,8 @@ const FRA = {
   sourcePorts: 23,
   destinationPorts: 24,
 } as const;
-const FR_ACT_TO_TBL = 1;
+const FR_ACT = { lookup: 1, goto: 2, nop: 3, unreachable: 7 } as const;
+const FIB_RULE_INVERT = 2;
 const RTPROT_BOOT = 3;
 export const RT_SCOPE_UNIVERSE = 0;
 const RT_SCOPE_LINK = 253;
@@ -99,14 +101,17 @@ export interface RoutingRule {
   /** The source ports to match. If omitted, any port matches. */
   readonly sourcePorts?: PortRange;
   readonly destinationPorts?: PortRange;
-  /** Bits that must be clear in the packet mark (`fwmark 0/BITS`). Listings omit this field. */
-  readonly withoutMarkBits?: number;
-  /** The exact packet mark to match. Listings omit this field too. */
-  readonly mark?: number;
-  /** The value that a part of the packet mark must have (`fwmark VALUE/MASK`). Not listed. */
-  readonly markField?: { readonly value: number; readonly mask: number };
-  /** The name of the interface on which the packets arrive (`iif NAME`). Not listed. */
+  /** The value that the packet mark must have in the bits of `mask` (`fwmark VALUE/MASK`). */
+  readonly mark?: { readonly value: number; readonly mask: number };
+  /** The name of the interface on which the packets arrive (`iif NAME`), unless that is `lo`. */
   readonly inputInterface?: string;
+  /** Whether the rule applies to the packets that its selectors do not match (`not`). */
+  readonly isInverted?: boolean;
+  /**
+   * What the rule does instead of looking up its table: continue at a priority, do nothing, or
+   * refuse the packet as `unreachable`, `prohibit` and `blackhole` do.
+   */
+  readonly action?: { readonly goto: number } | 'nop' | 'refuse';
   /**
    * A number that identifies who created the rule, as in `ip rule add … protocol N`. It is 0 if
    * unspecified. Values of 5 and above can be chosen freely by programs.
@@ -170,22 +175,64 @@ export function parseRoutes(body: Buffer, family: Family, table: number): Kernel
   return routes;
 }
 
-/** Parses a routing rule. Returns null if it belongs to another family or is not a table lookup. */
+/** Returns the ID of the table of a route message. */
+export const parseRouteTable = (body: Buffer): number =>
+  parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES)).get(RTA_TABLE)?.readUInt32LE(0) ??
+  body.readUInt8(4);
+
+/**
+ * Builds a request for the routes of one table. The kernel applies the filters only to a strict dump.
+ * @param interfaceIndex The output interface of the routes, or 0 for all of them.
+ */
+export function buildRouteDumpRequest(
+  type: number,
+  flags: number,
+  family: Family,
+  table: number,
+  interfaceIndex: number,
+): NetlinkWriter {
+  const request = new NetlinkWriter(type, flags)
+    .u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0)
+    .u32(0)
+    .attributeU32(RTA_TABLE, table);
+  return interfaceIndex === 0 ? request : request.attributeU32(RTA_OIF, interfaceIndex);
+}
+
+/** Parses a routing rule. Returns null if it belongs to another family. */
 export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | null {
-  if (!hasAddressFamily(body, family) || body.readUInt8(7) !== FR_ACT_TO_TBL) return null;
+  if (!hasAddressFamily(body, family)) return null;
   const attributes = parseNetlinkAttributes(body.subarray(ROUTE_BODY_BYTES));
   const suppressPrefixLength = attributes.get(FRA.maxIgnoredPrefix)?.readInt32LE(0) ?? -1;
+  const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
+  const inputName = parseStringAttribute(attributes.get(FRA.inputName));
+  const mark = { value: number(FRA.mark), mask: number(FRA.markMask) };
   return {
-    priority: attributes.get(FRA.priority)?.readUInt32LE(0) ?? 0,
+    priority: number(FRA.priority),
     source: cidrOf(family, attributes.get(FRA.source), body.readUInt8(2)),
     destination: cidrOf(family, attributes.get(FRA.destination), body.readUInt8(1)),
-    isLocalOrigin: parseStringAttribute(attributes.get(FRA.inputName)) === 'lo',
+    isLocalOrigin: inputName === 'lo',
     table: attributes.get(FRA.table)?.readUInt32LE(0) ?? body.readUInt8(4),
     suppressPrefixLength: suppressPrefixLength < 0 ? null : suppressPrefixLength,
     protocol: attributes.get(FRA.protocol)?.readUInt8(0) ?? 0,
     ...portsOf('sourcePorts', attributes.get(FRA.sourcePorts)),
     ...portsOf('destinationPorts', attributes.get(FRA.destinationPorts)),
+    ...(mark.mask !== 0 && { mark }),
+    ...(inputName !== '' && inputName !== 'lo' && { inputInterface: inputName }),
+    ...((body.readUInt32LE(8) & FIB_RULE_INVERT) !== 0 && { isInverted: true }),
+    ...parseAction(body.readUInt8(7), number(FRA.goto)),
   };
+}
+
+function parseAction(code: number, target: number): Pick<RoutingRule, 'action'> {
+  if (code === FR_ACT.lookup) return {};
+  if (code === FR_ACT.goto) return { action: { goto: target } };
+  return { action: code === FR_ACT.nop ? 'nop' : 'refuse' };
+}
+
+function encodeAction({ action }: RoutingRule): number {
+  if (action === undefined) return FR_ACT.lookup;
+  if (typeof action === 'object') return FR_ACT.goto;
+  return action === 'nop' ? FR_ACT.nop : FR_ACT.unreachable;
 }
 
 /** Parses a `struct fib_rule_port_range`. */
@@ -259,16 +306,13 @@ export function buildRoutingRuleRequest(
       source.prefixLength,
       0,
     )
-    .u8(0, 0, 0, FR_ACT_TO_TBL)
-    .u32(0);
+    .u8(0, 0, 0, encodeAction(rule))
+    .u32(rule.isInverted ? FIB_RULE_INVERT : 0);
   if (destination.prefixLength > 0) writer.attribute(FRA.destination, ipBytes(destination.address));
   if (source.prefixLength > 0) writer.attribute(FRA.source, ipBytes(source.address));
-  if (rule.withoutMarkBits !== undefined) writer.attributeU32(FRA.markMask, rule.withoutMarkBits);
-  if (rule.mark !== undefined) writer.attributeU32(FRA.mark, rule.mark);
-  if (rule.markField !== undefined)
-    writer
-      .attributeU32(FRA.mark, rule.markField.value)
-      .attributeU32(FRA.markMask, rule.markField.mask);
+  if (rule.mark !== undefined)
+    writer.attributeU32(FRA.mark, rule.mark.value).attributeU32(FRA.markMask, rule.mark.mask);
+  if (typeof rule.action === 'object') writer.attributeU32(FRA.goto, rule.action.goto);
   if (rule.inputInterface !== undefined) writer.attributeText(FRA.inputName, rule.inputInterface);
   if (rule.isLocalOrigin) writer.attributeText(FRA.inputName, 'lo');
   if (rule.suppressPrefixLength !== null)

@@ -28,6 +28,7 @@ import {
 } from './netlink-message.js';
 import {
   ADDRESS_FAMILIES,
+  buildRouteDumpRequest,
   buildRouteLookupRequest,
   buildRouteRequest,
   buildRoutingRuleRequest,
@@ -555,14 +556,23 @@ export class RouteNetlink {
     });
   }
 
-  /** Returns the routes in a routing table. */
-  routes(family: Family, table = RT_TABLE_MAIN): KernelRouteEntry[] {
+  /**
+   * Returns the routes in a routing table. The cost does not depend on the other tables.
+   * @param device The index of the output interface whose routes to return, or 0 for all routes.
+   */
+  routes(family: Family, table = RT_TABLE_MAIN, device = 0): KernelRouteEntry[] {
     const request = (): NetlinkWriter =>
-      new NetlinkWriter(RTM_GETROUTE, DUMP)
-        .u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0)
-        .u32(0);
-    const messages = this.#socket.dump(request, 'list routes');
-    return messages.flatMap(({ body }) => parseRoutes(body, family, table));
+      buildRouteDumpRequest(RTM_GETROUTE, DUMP, family, table, device);
+    try {
+      return this.#socket
+        .filteredDump(request, 'list routes')
+        .flatMap(({ body }) => parseRoutes(body, family, table))
+        .filter(({ interfaceIndex }) => device === 0 || interfaceIndex === device);
+    } catch (error) {
+      // A table exists only once it has had a route, and the interface may have been deleted.
+      if (hasErrno(error, Errno.ENOENT, Errno.ENODEV)) return [];
+      throw error;
+    }
   }
 
   /**
@@ -599,7 +609,7 @@ export class RouteNetlink {
     this.#socket.request(buildRouteRequest(RTM_DELROUTE, CHANGE, route, table), 'delete route');
   }
 
-  /** Returns the policy routing rules that look up a table. */
+  /** Returns the policy routing rules, in the order of their evaluation. */
   rules(family: Family): RoutingRule[] {
     const request = (): NetlinkWriter =>
       new NetlinkWriter(RTM_GETRULE, DUMP).u8(ADDRESS_FAMILIES[family], 0, 0, 0, 0, 0, 0, 0).u32(0);

@@ -479,6 +479,10 @@ test('a route that shadows part of the overlay raises a warning until it is remo
   await rig.ip('route', 'add', '10.0.0.0/8', 'via', '192.0.2.2', 'table', '52');
   await rig.ip('rule', 'add', 'priority', '5270', 'lookup', '52');
   network.routes.check();
+  assert.doesNotMatch(problemLines(rig.health).join(), /is part of|ip rule/);
+  // The router leaves an early rule for particular destinations in front.
+  await rig.ip('rule', 'add', 'priority', '100', 'to', '10.0.0.0/8', 'lookup', '52');
+  network.routes.check();
   assert.match(
     problemLines(rig.health).join(),
     /\(see "ip rule"\) sends .* 10\.32\.0\.0\/12 over "up0"/,
@@ -544,7 +548,7 @@ test('an underlay client whose address is in the overlay range can still reach t
   await rig.ip('addr', 'add', '10.41.0.1/24', 'dev', 'vpn');
   assert.match(await rig.ip('route', 'get', '10.41.0.7', 'from', '10.41.0.1'), /dev vpn/);
   // Another program deletes the router's routing rule, and then the default gateway changes.
-  await rig.ip('rule', 'del', 'table', '22350');
+  await rig.ip('rule', 'del', 'priority', '32765', 'table', '22350');
   await run('ip', '-n', router as string, 'addr', 'add', '192.0.2.3/24', 'dev', 'to-host');
   assert.equal(await calls(), false);
   await network.reconcile();

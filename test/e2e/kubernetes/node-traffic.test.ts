@@ -273,7 +273,7 @@ e2e(
     await t.test('a connection that starts before a repair waits for it', async () => {
       const damages = [
         'ip link del vethwe-node-tx',
-        'for f in 4 6; do ip -$f rule del priority 32747; ip -$f rule del priority 32748; done',
+        'for f in 4 6; do ip -$f rule del table 22361; ip -$f rule del table 22362; done',
       ];
       const countSyns = async (): Promise<number> => {
         const { stdout } = await lab.exec(first.pod, ['ss', '-Htn', 'state', 'syn-sent']);

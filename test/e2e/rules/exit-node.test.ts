@@ -19,6 +19,11 @@ import { createInternetHost } from '../../support/lab/internet-host.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
+import {
+  listTailscaleCommands,
+  listTunnelCommands,
+  TAILSCALE_DOWN,
+} from '../../support/vpn-rules.js';
 import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const SERVER = '203.0.113.80';
@@ -222,6 +227,26 @@ e2e(
       await shows('doctor', /exit node host2 .*answers DNS queries/);
       assert.match((await h1.weave('route', 'add', 'default')).stderr, /uses an exit node itself/);
       assert.match((await h3.weave('route', 'use', 'host2')).stderr, /is an exit node itself/);
+    });
+
+    await scenario('Tailscale keeps its devices, its resolver and its own packets', async () => {
+      const [device, resolver] = ['100.64.0.9', '100.100.100.100'];
+      lab.ip(h1.netns, listTunnelCommands('tailscale0', '100.64.0.1/32'));
+      lab.ip(h1.netns, listTailscaleCommands([device, resolver]));
+      lab.nft(
+        h1.netns,
+        `table ip seen { chain out { type filter hook postrouting priority 1000
+          oifname tailscale0 ip daddr ${device} counter
+          oifname tailscale0 ip daddr ${resolver} udp dport 53 counter; }; }`,
+      );
+      client.send(device, HTTPS, 'hello');
+      client.send(resolver, 53, 'hello');
+      await waitFor('both packets in the tunnel', WAIT_MS, async () =>
+        /(packets [1-9].*){2}/s.test(await shell('nft list table ip seen')),
+      );
+      assert.match(await shell(`ping -c1 -W5 -m ${0x8_0000} ${SERVER}`), / 1 received/);
+      lab.ip(h1.netns, [...TAILSCALE_DOWN, 'link del tailscale0']);
+      await shell('nft delete table ip seen');
     });
 
     await scenario('the status says how an exit node limits "weave expose"', async () => {
