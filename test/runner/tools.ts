@@ -122,6 +122,8 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   rpm: large({ rpm: 'rpm', rpmbuild: 'rpm' }),
   'systemd-analyze': large({ 'systemd-analyze': 'systemd' }),
   'systemd-nspawn': large({ 'systemd-nspawn': 'systemd-container', debootstrap: 'debootstrap' }),
+  // test/support/lab/tailscale.ts builds it with Go.
+  tailscale: large({}),
   'user-mode-linux': large({ 'linux.uml': 'user-mode-linux', kmod: 'kmod' }),
   wget: large({ wget: 'wget' }),
   wireguard: large({ 'wg-quick': 'wireguard-tools', 'wireguard-go': 'wireguard-go' }),

@@ -1,0 +1,14 @@
+/**
+ * Installs Weave Net on hosts that already run other network programs.
+ *
+ * @tools busybox dnsmasq docker iptables socat tailscale ufw wireguard
+ */
+import { e2e } from '../../support/e2e.js';
+import { bootCrowd } from '../../support/lab/crowded-host.js';
+import { NEIGHBOUR_PROGRAMS } from '../../support/lab/neighbours.js';
+import { takeTour } from './crowded-tour.js';
+
+e2e('Weave Net and earlier neighbours work together', NEIGHBOUR_PROGRAMS, async (lab, t) => {
+  const crowd = await bootCrowd(lab, t);
+  if (crowd !== null) await takeTour(t, crowd, { order: 'before' });
+});
