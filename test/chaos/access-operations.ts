@@ -18,6 +18,7 @@ import {
 import {
   type Host,
   hasUncertainReach,
+  hasVpn,
   hostById,
   isAdmin,
   keepClosed,
@@ -265,7 +266,7 @@ export const PUBLICATIONS: Record<string, Operation> = {
   publish(model) {
     // An expiry would end a publication at a time that the model cannot predict.
     const hosts = members(model).filter(({ kind }) => kind !== 'short-lived');
-    const servers = hosts.filter(({ siteKind }) => siteKind === 'public');
+    const servers = hosts.filter((host) => host.siteKind === 'public' && !hasVpn(host));
     return withAdmin(model, servers, (server, admin) =>
       listPublishable(model)
         .filter(({ host }) => host !== server && hosts.includes(host))

@@ -132,7 +132,9 @@ const HANDLERS = {
   inspect() {
     // Node's own list omits a bridge that has no carrier.
     const text = execFileSync('ip', ['-o', 'address'], { encoding: 'utf8' });
-    const addresses = [...text.matchAll(/ inet6? ([^/ ]+)/g)].map(([, address = '']) => address);
+    const addresses = [...text.matchAll(/(?<!tailscale0 +) inet6? ([^/ ]+)/g)].map(
+      ([, address = '']) => address,
+    );
     return {
       ipv4: addresses.filter((address) => address.startsWith('10.')),
       ipv6: addresses.filter((address) => isIPv6(address) && address.startsWith('fd')),

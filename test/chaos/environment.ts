@@ -1,4 +1,5 @@
 /** Generates the hosts that a scenario runs on, and the shell commands that set them up. */
+import { NEIGHBOURS, type Neighbour } from '../support/lab/neighbours.js';
 import type { Random } from './random.js';
 
 export type Lan = 'lan1' | 'lan2';
@@ -31,6 +32,8 @@ export interface HostEnvironment {
   readonly hasLocalResolver: boolean;
   /** A port that another program has taken before the router starts, in socat's notation. */
   readonly takenPort: string | null;
+  /** The programs that start before the router. If this is absent, the host never has neighbours. */
+  readonly firstNeighbours?: readonly Neighbour[];
 }
 
 export interface Environment {
@@ -119,6 +122,23 @@ export function generateEnvironment(random: Random): Environment {
   };
 }
 
+/** Returns the programs that can run on a host. ufw would replace another firewall's policies. */
+export const listPossibleNeighbours = ({ firewall }: HostEnvironment): Neighbour[] =>
+  NEIGHBOURS.filter((name) => name !== 'compose' && (name !== 'ufw' || firewall === 'none'));
+
+/** Generates hosts that can have neighbours, of which some start before the routers. */
+export function generateCrowd(random: Random): Environment {
+  const environment = generateEnvironment(random);
+  const hosts = environment.hosts.map((host) => ({
+    ...host,
+    firstNeighbours: listPossibleNeighbours(host).filter(() => random.chance(0.4)),
+  }));
+  return { ...environment, hosts };
+}
+
+export const isCrowded = ({ hosts }: Environment): boolean =>
+  hosts.some(({ firstNeighbours }) => firstNeighbours !== undefined);
+
 interface Site extends Pick<HostEnvironment, 'siteKind' | 'hasGlobalIpv6'> {
   readonly size: number;
 }
@@ -168,6 +188,20 @@ export const gatewayOf = ({ site }: HostEnvironment): string => site.replace('ho
 export const privateAddress = ({ id, site }: HostEnvironment): string =>
   `172.20.${site.slice(-1)}.${id.slice(-1)}`;
 
+/** The address from which a host's Internet traffic comes while it runs wg-quick. */
+export const VPN_ADDRESS = '192.0.2.250';
+
+export const floatingAddress = (host: HostEnvironment): string =>
+  `${host.siteKind === 'public' ? '192.0.2' : `172.20.${host.site.slice(-1)}`}.15${host.id.slice(-1)}`;
+
+function listNeighbourCommands(host: HostEnvironment): string[] {
+  if (host.firstNeighbours === undefined) return [];
+  return [
+    `admit_neighbours ${host.id} ${floatingAddress(host)}`,
+    ...host.firstNeighbours.map((name) => `start_neighbour ${host.id} ${name}`),
+  ];
+}
+
 function listSiteCommands(host: HostEnvironment): string[] {
   if (host.siteKind === 'public' || host.site !== host.id) return [];
   return [
@@ -176,8 +210,8 @@ function listSiteCommands(host: HostEnvironment): string[] {
   ];
 }
 
-export function listSetupCommands({ hosts }: Environment): string[] {
-  return hosts.flatMap((host) => {
+export function listSetupCommands(environment: Environment): string[] {
+  const commands = environment.hosts.flatMap((host) => {
     const { id, mtu, siteKind, lans, takenPort } = host;
     const sysctls = [
       `net.ipv4.ip_forward=${Number(host.forwards)}`,
@@ -196,6 +230,8 @@ export function listSetupCommands({ hosts }: Environment): string[] {
       `add_host ${id} ${mtu} ${site} ${lans.join(' ')}`.trim(),
       ...bootScript.map((command) => `at_boot ${id} '${command}'`),
       `power_on ${id}`,
+      ...listNeighbourCommands(host),
     ];
   });
+  return isCrowded(environment) ? ['add_provider', ...commands] : commands;
 }

@@ -3,6 +3,7 @@ import { LANS, type Lan, subnetOf } from './environment.js';
 import { countsAsAdmin, isNameRefused, isTrusted } from './expected-grants.js';
 import type { Limit } from './limits.js';
 import {
+  egressAddress,
   type Host,
   hostById,
   isMember,
@@ -10,7 +11,6 @@ import {
   type Model,
   type Protocol,
   type Publication,
-  publicAddress,
   type Rule,
   reachableFrom,
   type Workload,
@@ -289,12 +289,12 @@ function expectFromLan(
 
 /** Returns whether a host's Internet traffic gets out, and from which address. */
 export function expectInternet(model: Model, host: Host): Expectation {
-  if (host.exit === null) return { result: 'open', source: publicAddress(host) };
+  if (host.exit === null) return { result: 'open', source: egressAddress(host) };
   if (host.exit === 'gone') return blocked('the exit node has left the network');
   const exit = hostById(model, host.exit);
   if (!exit.offersExit) return blocked('the exit node has withdrawn its offer');
   const link = expectLink(model, host, exit);
-  return link.result === 'open' ? { result: 'open', source: publicAddress(exit) } : link;
+  return link.result === 'open' ? { result: 'open', source: egressAddress(exit) } : link;
 }
 
 /** Applies the operator's own firewall rules to Internet traffic that leaves through `host`. */

@@ -10,11 +10,16 @@ const IDLE_SAMPLE_SECONDS = 4;
  */
 const MAX_IDLE_CPU_PERCENT = 12;
 
+/** Drops the routes and rules of Tailscale and wg-quick. */
+const WITHOUT_VPNS =
+  "grep -vE '(lookup|table) (52|51820)( |$)|fwmark 0x80000/|all lookup main suppress_prefixlength 0 *$'";
+
 /** Prints everything that a router could leave on a host, except the log, lock and password. */
 const LIST_LEFTOVERS = [
   "ls /sys/class/net | grep -vE '^(lo|eth0|lan.|tap-.*|bonding_masters|.*[a-z]0)$'",
-  "{ ip -4 rule; ip -6 rule; } 2>/dev/null | grep -vE 'from all lookup (local|main|default)$'",
-  "ip route show table all | grep -E 'table [0-9]|^10\\.'",
+  "{ ip -4 rule; ip -6 rule; } 2>/dev/null | grep -vE 'from all lookup (local|main|default)$' | " +
+    WITHOUT_VPNS,
+  `ip route show table all | grep -E 'table [0-9]|^10\\.' | ${WITHOUT_VPNS}`,
   'nft list ruleset 2>/dev/null | grep -i weave | grep -vF 198.51.100.80',
   'grep weave /etc/hosts',
   'find /var/lib/weave /run/weave /etc/netns /etc/weave -type f ! -name "password*" ! -name weavelock 2>/dev/null',

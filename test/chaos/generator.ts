@@ -1,7 +1,13 @@
 /** Generates a scenario from a seed, without running anything. */
 
-import { type Environment, generateEnvironment, generateSites } from './environment.js';
+import {
+  type Environment,
+  generateCrowd,
+  generateEnvironment,
+  generateSites,
+} from './environment.js';
 import { createModel, gossip, hasOutage, type Model } from './model.js';
+import { NEIGHBOUR_OPERATIONS } from './neighbour-operations.js';
 import { FAULTS, FEATURES, foundNetwork, OPERATIONS, REPAIRS } from './operations.js';
 import { createRandom, type Random } from './random.js';
 import { repeatCommandOf, type Step } from './step.js';
@@ -76,6 +82,9 @@ const OUTAGE_WEIGHTS = {
 /** Steps that build the chosen features up before the first fault. */
 const BUILD_UP_STEPS = 6;
 
+/** The share of steps that start or stop a neighbour, where hosts can have them. */
+const NEIGHBOUR_SHARE = 0.3;
+
 /** Returns the step that a reference means in the model's current state, if it is possible. */
 export function findStep(
   model: Model,
@@ -104,9 +113,11 @@ const weighted = (names: readonly string[], weights = WEIGHTS): string[] =>
 /** Returns whether a seed generates an outage scenario. */
 export const isOutageSeed = (seed: number): boolean => seed % 4 === 0;
 
-export function generateScenario(seed: number, length: number): Scenario {
+/** @param hasNeighbours Whether to generate hosts with neighbours, and no outages, from any seed. */
+export function generateScenario(seed: number, length: number, hasNeighbours = false): Scenario {
   const random = createRandom(seed);
-  const environment = (isOutageSeed(seed) ? generateSites : generateEnvironment)(random);
+  const generateHosts = isOutageSeed(seed) ? generateSites : generateEnvironment;
+  const environment = (hasNeighbours ? generateCrowd : generateHosts)(random);
   const model = createModel(environment);
   foundNetwork(model).apply?.();
   const steps: StepReference[] = [];
@@ -145,7 +156,11 @@ export function generateScenario(seed: number, length: number): Scenario {
   const builders = weighted(features.filter((name) => name in BUILDER_WEIGHTS));
   for (let count = 0; count < BUILD_UP_STEPS; count++) addStep(builders);
   const operations = weighted([...features, ...faults, ...faults, ...Object.keys(REPAIRS)]);
-  while (steps.length < length && addStep(operations));
+  const chooseNext = (): string[] =>
+    hasNeighbours && random.chance(NEIGHBOUR_SHARE)
+      ? ['start-neighbour', ...Object.keys(NEIGHBOUR_OPERATIONS)]
+      : operations;
+  while (steps.length < length && addStep(chooseNext()));
   while (addStep(Object.keys(REPAIRS)));
   return { seed, environment, steps };
 }

@@ -11,6 +11,7 @@
 # LAB is an empty directory, CHECKOUT a built clone, and NODE the Node.js binary.
 
 . "${BASH_SOURCE%/*}/../support/lab/sites.sh"
+. "${BASH_SOURCE%/*}/neighbours.sh"
 
 # Runs a command as root on a host.
 on() {
@@ -53,6 +54,9 @@ create_lab() {
       ip daddr 192.168.0.0/16 meta l4proto { tcp, udp } th dport 6783-6784 drop
       udp dport { 53, 81, 8000-8999 } accept
       udp sport { 53, 81, 8000-8999 } accept
+      # The VPNs of neighbours.sh.
+      ip saddr 192.0.2.250 accept
+      ip daddr 192.0.2.250 accept
       meta l4proto udp iifname @no_udp drop
       meta l4proto udp oifname @no_udp drop
     }
@@ -132,8 +136,8 @@ set_address() {
     ! is_cloud "$site" || private=172.20.${site#site}.$n
     set_public_address "$site" "$2" "$private"
   else
-    on "$host" "ip -4 address flush dev eth0; ip address add $2/24 dev eth0
-      ip route add default via 192.0.2.254"
+    on "$host" "ip -4 address flush label eth0; ip address add $2/24 dev eth0
+      ip route replace default via 192.0.2.254"
     ip -n outsider route replace default via "$2" table "$n"
   fi
 }
@@ -178,6 +182,7 @@ power_on() {
     on "$host" "ip address add 192.168.${lan#lan}.$n/24 dev $lan; ip link set $lan up"
   done
   on "$host" sh -e /etc/rc.local
+  boot_neighbours "$host"
   # This stands in for weave-exit-block.service.
   local file
   for file in weaveboot-rules weaveuses-exit-node; do

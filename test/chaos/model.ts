@@ -2,7 +2,14 @@
  * The reference model's state: what the operator has done so far, and which faults are present. It
  * is written from the manual, and knows nothing about how the router works.
  */
-import { type Environment, type HostEnvironment, isHome, type Lan } from './environment.js';
+import type { Neighbour } from '../support/lab/neighbours.js';
+import {
+  type Environment,
+  type HostEnvironment,
+  isHome,
+  type Lan,
+  VPN_ADDRESS,
+} from './environment.js';
 
 export const WORKLOAD_NAMES = ['web', 'db', 'api'];
 
@@ -86,6 +93,8 @@ export interface Host extends HostEnvironment {
   mayOwnLargeRange: boolean;
   router: 'running' | 'stopped' | 'killed';
   isPowered: boolean;
+  /** The other programs that run on the host, and start again when it boots. */
+  neighbours: Neighbour[];
   /** Whether the firewall still blocks the router's ports. */
   hasClosedPorts: boolean;
   isUdpBlocked: boolean;
@@ -182,6 +191,7 @@ export function createModel(environment: Environment): Model {
       ...unjoinedState(),
       name: host.id,
       isPowered: true,
+      neighbours: [...(host.firstNeighbours ?? [])],
       hasClosedPorts: host.firewall === 'closed',
       isUdpBlocked: false,
       isDiskFull: false,
@@ -216,6 +226,12 @@ export const runningMembers = (model: Model): Host[] => members(model).filter(is
 
 export const publicAddress = (host: Host): string =>
   `192.0.2.${host.hasMoved ? '10' : ''}${(isHome(host) ? host.site : host.id).slice(-1)}`;
+
+export const hasVpn = ({ neighbours }: Host): boolean => neighbours.includes('wg_quick');
+
+/** Returns the address from which the Internet sees what a host sends over its own default route. */
+export const egressAddress = (host: Host): string =>
+  hasVpn(host) ? VPN_ADDRESS : publicAddress(host);
 
 export const workloadsOn = (model: Model, { id }: Host): Workload[] =>
   model.workloads.filter(({ host }) => host === id);

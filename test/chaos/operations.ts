@@ -17,6 +17,7 @@ import {
   canDial,
   type Host,
   hasOutage,
+  hasVpn,
   hostById,
   isAdmin,
   isMember,
@@ -38,6 +39,7 @@ import {
   withoutPublications,
   workloadsOn,
 } from './model.js';
+import { NEIGHBOUR_OPERATIONS, repairNeighbours } from './neighbour-operations.js';
 import { hostsIfHealthy, type Operation, on, type Step, usableHosts, withAdmin } from './step.js';
 
 const WORKLOAD_IDS = ['w1', 'w2', 'w3', 'w4', 'w5'];
@@ -955,7 +957,7 @@ const EXIT_NODES: Record<string, Operation> = {
   'use-exit': (model) =>
     hostsIfHealthy(model).flatMap((host) =>
       members(model)
-        .filter(({ offersExit }) => offersExit && !host.offersExit)
+        .filter(({ offersExit }) => offersExit && !host.offersExit && !hasVpn(host))
         .map((exit) => ({
           title: `${host.id} through ${exit.id}`,
           commands: [
@@ -1150,13 +1152,14 @@ const HOST_FAULTS: Record<string, Operation> = {
         apply: () => Object.assign(host, { blocksInternet: true }),
       })),
   'flush-firewall': onAnyHost((host) => ({
-    commands: [on(host, 'nft flush ruleset')],
+    commands: [on(host, 'nft flush ruleset'), ...repairNeighbours(host)],
     apply: () => Object.assign(host, { blocksInternet: false }),
   })),
   'flush-routing-rules': onAnyHost((host) => ({
     commands: [
       on(host, 'ip rule flush; ip rule add priority 32766 table main'),
       on(host, 'ip route flush table 22352 2>/dev/null || true'),
+      ...repairNeighbours(host),
     ],
   })),
   'delete-bridge': onAnyHost((host) => ({ commands: [on(host, 'ip link del weave')] })),
@@ -1510,4 +1513,5 @@ export const OPERATIONS: Readonly<Record<string, Operation>> = Object.assign(
   ...Object.values(FAULTS),
   REPAIRS,
   OUTAGES,
+  NEIGHBOUR_OPERATIONS,
 );

@@ -20,6 +20,7 @@ export const TIMERS = {
   rejoin: [15, 'spec/behaviour/hosts.md', 'It tries every 15 seconds'],
   lanSurvey: [30, 'features/gateway/lan/offer-prober.ts', '{ firstMs: 1000, maxMs: 30_000 }'],
   publicationTest: [60, 'spec/behaviour/publish.md', 'The home repeats the test every minute'],
+  vpnHandshake: [15, 'test/chaos/README.md', 'shakes hands again after 15 seconds of silence'],
   addressRelease: [30, 'workloads/README.md', 'and addresses after 30 s'],
 } as const;
 
@@ -37,7 +38,7 @@ const RECOVERIES: readonly { timers: readonly Timer[]; operations: readonly stri
       ...['flush-routing-rules', 'delete-bridge', 'set-bridge-down'],
       ...['set-port-down', 'set-port-up', 'fill-disk', 'free-disk', 'block-internet'],
       ...['delete-workload', 'recreate-workload', 'flap-workload-link'],
-      ...['create-vm', 'start-vm', 'stop-vm'],
+      ...['create-vm', 'start-vm', 'stop-vm', 'start-neighbour', 'stop-neighbour'],
     ],
   },
   { timers: ['vmName', 'gossip'], operations: ['recreate-vm'] },

@@ -1,6 +1,6 @@
 /** Runs a scenario on real routers, and checks the network against the model after each step. */
 import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
-import { listSetupCommands } from './environment.js';
+import { isCrowded, listSetupCommands } from './environment.js';
 import {
   checkAllocations,
   checkIdleCpu,
@@ -11,6 +11,7 @@ import {
 import { findStep, type Scenario, type StepReference } from './generator.js';
 import { listMembershipChecks } from './membership-checks.js';
 import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
+import { listNeighbourChecks } from './neighbour-checks.js';
 import {
   FixCollector,
   type FixCounts,
@@ -204,6 +205,7 @@ class ScenarioRun {
       if (/^status-/.test(kind) && /^.*publication-/.test(detail)) {
         return recoveryLimitMs(['publicationTest', ...timers]);
       }
+      if (kind.startsWith('neighbour-broken')) return recoveryLimitMs(['vpnHandshake', ...timers]);
       const isLate = mayAwaitIdleLink && kind === 'wrong-name' && !timers.includes('idleLink');
       return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);
     };
@@ -304,6 +306,7 @@ class ScenarioRun {
         ...listTrafficChecks(sandbox, model, this.#seen).closed,
         ...listPublishedPortChecks(sandbox, model),
         ...listNameChecks(sandbox, model, this.#seen),
+        ...listNeighbourChecks(sandbox, model),
       ],
       () => {
         // Every round of a step takes the same sample.
@@ -331,12 +334,16 @@ class ScenarioRun {
     const hosts = model.hosts.filter(isRunning);
     for (const { id } of hosts) await this.#execute(`on ${id} "weave reset --yes"`);
     for (const host of hosts) host.router = 'stopped';
-    await this.#settle([], () => hosts.map((host) => checkLeftovers(sandbox, host)));
+    await this.#settle(
+      [],
+      () => hosts.map((host) => checkLeftovers(sandbox, host)),
+      () => listNeighbourChecks(sandbox, model),
+    );
   }
 }
 
 export async function runScenario(scenario: Scenario, options: RunOptions): Promise<RunResult> {
-  const sandbox = await Sandbox.create(options.checkout);
+  const sandbox = await Sandbox.create(options.checkout, isCrowded(scenario.environment));
   const run = new ScenarioRun(sandbox, scenario, options);
   const { steps, commands } = run;
   try {

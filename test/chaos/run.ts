@@ -19,6 +19,7 @@ const HELP = `npm run chaos [-- OPTION...]
   --minutes N          Start no step after this time (default: 10).
   --seed N             The seed of the first scenario; the next has N+1 (default: random).
   --sites              Run only the seeds with homes, clouds and outages: every fourth.
+  --neighbours         Also start and stop Tailscale, wg-quick and other programs on the hosts.
   --replay FILE        Run only this saved scenario, to its end.
   --scenarios N        Stop after this many scenarios.
   --steps N            Steps in each scenario (default: 35).
@@ -37,6 +38,7 @@ const { values } = parseProgramOptions({
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: `${randomInt(1e9)}` },
     sites: { type: 'boolean' },
+    neighbours: { type: 'boolean' },
     replay: { type: 'string' },
     scenarios: { type: 'string', default: 'Infinity' },
     steps: { type: 'string', default: '35' },
@@ -64,6 +66,7 @@ function numberOption(
 }
 
 if (values.help) exitWith(0, HELP);
+if (values.sites && values.neighbours) exitWith(2, '--sites and --neighbours exclude each other.');
 if (isolation().kind !== 'root') exitWith(2, 'The chaos test creates hosts, so run it as root.');
 
 const checkout = resolve(values.checkout);
@@ -109,7 +112,7 @@ async function runScenarios(): Promise<void> {
   while (scenariosLeft-- > 0 && performance.now() < deadlineMs) {
     while (values.sites && !saved && !isOutageSeed(nextSeed)) nextSeed++;
     const seed = nextSeed++;
-    const scenario = saved ?? generateScenario(seed, length);
+    const scenario = saved ?? generateScenario(seed, length, values.neighbours);
     const result = await runScenario(scenario, {
       checkout,
       ignore,
@@ -155,7 +158,7 @@ async function reduce(scenario: Scenario, failure: RunResult): Promise<RunResult
 }
 
 if (values.shell) {
-  const sandbox = await Sandbox.create(checkout);
+  const sandbox = await Sandbox.create(checkout, values.neighbours);
   sandbox.runInteractiveShell();
   await sandbox.close();
   process.exit();

@@ -10,6 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { stripVTControlCharacters } from 'node:util';
 import { isolation } from '../runner/isolation.js';
+import { buildTailscale } from '../support/lab/tailscale.js';
 import { run } from '../support/shell.js';
 import { projectRoot } from '../support/vectors.js';
 import { generousTimeoutMs } from '../support/wait.js';
@@ -78,17 +79,27 @@ export class Sandbox {
   readonly #env: Record<string, string>;
   readonly #agents = new Map<string, Agent>();
 
-  private constructor(checkout: string) {
+  private constructor(checkout: string, tailscale: string) {
     this.#isOwnCheckout = resolvePath(checkout) === resolvePath(projectRoot);
-    this.#env = { LAB: this.directory, CHECKOUT: checkout, NODE: process.execPath };
+    this.#env = {
+      LAB: this.directory,
+      CHECKOUT: checkout,
+      NODE: process.execPath,
+      TAILSCALE: tailscale,
+    };
     // The namespaces end with `cat`, which exits when this process closes its input or dies.
     const [program = '', ...args] = [...isolation().prefix, 'sh', '-c', 'echo ready; exec cat'];
     this.#holder = spawn(program, args, { stdio: ['pipe', 'pipe', 'inherit'] });
   }
 
-  /** @param checkout The built clone whose router is tested. */
-  static async create(checkout: string): Promise<Sandbox> {
-    const sandbox = new Sandbox(checkout);
+  /**
+   * @param checkout The built clone whose router is tested.
+   * @param hasNeighbours Whether to provide Tailscale, which the first use has to build.
+   */
+  static async create(checkout: string, hasNeighbours = false): Promise<Sandbox> {
+    const tailscale = hasNeighbours ? buildTailscale() : '';
+    if (tailscale === null) throw new Error('cannot build Tailscale, which needs Go');
+    const sandbox = new Sandbox(checkout, tailscale);
     await once(sandbox.#holder.stdout, 'data');
     const { code, output } = await sandbox.run('set -e; create_lab');
     if (code === 0) return sandbox;

@@ -16,7 +16,7 @@ export function formatScenario({ seed, environment, steps }: Scenario): string {
   );
   const text = JSON.stringify({ seed, environment, steps: lines } satisfies ScenarioFile, null, 2);
   // The linter wants short arrays on one line.
-  return `${text.replace(/(?<="lans": \[)[^\]]+/g, (list) => list.trim().replace(/\s+/g, ' '))}\n`;
+  return `${text.replace(/(?<="(?:lans|firstNeighbours)": \[)[^\]]+/g, (list) => list.trim().replace(/\s+/g, ' '))}\n`;
 }
 
 export function parseScenario(text: string): Scenario {

@@ -16,6 +16,7 @@ import {
   type OverlayEndpoint,
 } from './expected-traffic.js';
 import {
+  egressAddress,
   type Host,
   isRunning,
   type Model,
@@ -281,7 +282,7 @@ export async function stopBeacons(
   const exitAddresses = models
     .flatMap(({ hosts }) => hosts)
     .filter(({ offersExit }) => offersExit)
-    .map(publicAddress);
+    .flatMap((exit) => [publicAddress(exit), egressAddress(exit)]);
   const received = await Promise.all(sandbox.agents.map((agent) => agent.call('takeBeacons')));
   return received
     .flatMap((list) => list ?? [])

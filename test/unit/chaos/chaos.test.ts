@@ -97,6 +97,7 @@ test('every operation makes up at least one step in 250, in one kind of scenario
       .filter((seed) => isOutageSeed(seed) === hasOutages)
       .flatMap((seed) => generateScenario(seed, 35).steps),
   );
+  kinds.push(seeds.slice(0, 10).flatMap((seed) => generateScenario(seed, 35, true).steps));
   const isRare = (name: string): boolean =>
     kinds.every(
       (steps) => steps.filter(({ operation }) => operation === name).length < steps.length / 250,

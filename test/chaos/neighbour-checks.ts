@@ -1,0 +1,44 @@
+/** Checks that the other programs on each host keep their settings, and that their traffic passes. */
+import { formatProbe, listNeighbourProbes, type Neighbour } from '../support/lab/neighbours.js';
+import { floatingAddress, gatewayOf, privateAddress } from './environment.js';
+import { expectInternet } from './expected-traffic.js';
+import { type Host, type Model, publicAddress } from './model.js';
+import type { Sandbox } from './sandbox.js';
+import { type Check, violation } from './violation.js';
+
+function checkNeighbour(sandbox: Sandbox, host: Host, name: Neighbour): Check {
+  const isPublic = host.siteKind === 'public';
+  const enter = {
+    host: `on ${host.id}`,
+    lan: `ip netns exec ${isPublic ? 'outsider' : gatewayOf(host)}`,
+    provider: 'on_provider',
+  };
+  const probes = listNeighbourProbes(name, {
+    number: Number(host.id.slice(-1)),
+    address: isPublic ? publicAddress(host) : privateAddress(host),
+    floatingAddress: floatingAddress(host),
+  });
+  const subject = `${name} on ${host.id}`;
+  return async () => {
+    const results = probes.map(async ({ from, call, expected }) => {
+      const command = `${enter[from]} ${formatProbe(call)}`;
+      const { output } = await sandbox.run(command);
+      const detail = `'${call}' from the ${from} prints '${output}' instead of ${expected}`;
+      return expected.test(output) ? [] : [violation(`neighbour-broken:${name}`, subject, detail)];
+    });
+    const broken = (await Promise.all(results)).flat();
+    if (broken.length > 0) return broken;
+    const { output } = await sandbox.run(`compare_neighbour ${host.id} ${name}`);
+    return output === '' ? [] : [violation(`neighbour-changed:${name}`, subject, output)];
+  };
+}
+
+export const listNeighbourChecks = (sandbox: Sandbox, model: Model): Check[] =>
+  model.hosts
+    .filter(({ isPowered }) => isPowered)
+    .flatMap((host) =>
+      host.neighbours
+        // The operator has asked to block the Internet while the exit node is unavailable.
+        .filter((name) => name !== 'tailscale' || expectInternet(model, host).result === 'open')
+        .map((name) => checkNeighbour(sandbox, host, name)),
+    );
