@@ -19,6 +19,7 @@ import {
   FrameKind,
 } from './packet/frame.js';
 import { PublishedPortGuard, type PublishedPortTable } from './published-port-guard.js';
+import { NO_VERDICT, VerdictCache } from './verdict-cache.js';
 
 /** A worker may use an address only if every group that contains the address lists that worker. */
 export interface AddressGuardTable {
@@ -51,9 +52,7 @@ const IPV4_MAPPED = 0xffff_0000_0000n;
 /** The first two bytes of an LLC header that introduces an EtherType. Source: RFC 1042. */
 const LLC_SNAP = 0xaaaa;
 const MAX_802_3_LENGTH = 1500;
-const CACHE_BITS = 12;
-/** A cache entry is a key of this many words, followed by 1 if the table allows it. */
-const KEY_WORDS = 6;
+const Verdict = { allowed: 1, refused: 2 } as const;
 
 export class AddressGuard {
   readonly #routes: ForwardingTable;
@@ -63,13 +62,9 @@ export class AddressGuard {
   #publishedPorts: PublishedPortGuard | null = null;
   /** The ranges by first address, wider ones first. They are compiled when a worker needs them. */
   #ranges: GuardedRange[] | null = null;
-  /** The address (16 bytes) and the peer name (8 bytes) that were checked last. */
-  readonly #key = new Int32Array(KEY_WORDS);
-  readonly #keyView = new DataView(this.#key.buffer);
-  /**
-   * A direct-mapped cache of the table's verdicts. Only a miss searches the table and allocates.
-   */
-  readonly #cache = new Int32Array((KEY_WORDS + 1) << CACHE_BITS);
+  /** Its key has the address (16 bytes) and the peer name (8 bytes) that were checked last. */
+  readonly #cache = new VerdictCache(6);
+  readonly #keyView = new DataView(this.#cache.key.buffer);
 
   constructor(routes: ForwardingTable, onRefused?: AddressRefusalSink) {
     this.#routes = routes;
@@ -79,7 +74,7 @@ export class AddressGuard {
   setTable(table: AddressGuardTable | null): void {
     this.#table = table;
     this.#ranges = null;
-    this.#cache.fill(0);
+    this.#cache.clear();
   }
 
   setPublishedPorts(table: PublishedPortTable | null): void {
@@ -128,23 +123,19 @@ export class AddressGuard {
    */
   refuse(peer: PeerName, nowMs: number): DropReason {
     if (this.#reportLimiter.allows(peer, nowMs))
-      this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#key.buffer, 0, 16)));
+      this.#onRefused?.(peer, ipFromBytes(new Uint8Array(this.#keyView.buffer, 0, 16)));
     return DropReason.notGranted;
   }
 
   #allows(table: AddressGuardTable, peer: PeerName, frame: FrameBytes, isSource: boolean): boolean {
     if (!this.#readAddress(frame, isSource)) return true;
     this.#keyView.setFloat64(16, peer);
-    const key = this.#key;
-    const cache = this.#cache;
-    const hash = Math.imul(this.#keyView.getInt32(12) ^ peer, 0x9e37_79b1);
-    const at = (KEY_WORDS + 1) * (hash >>> (32 - CACHE_BITS));
-    for (let i = 0; i < KEY_WORDS; i++) {
-      if (cache[at + i] === key[i]) continue;
-      cache[at + KEY_WORDS] = Number(table.admins.has(peer) || this.#isGranted(table, peer));
-      cache.set(key, at);
+    let verdict = this.#cache.lookUp();
+    if (verdict === NO_VERDICT) {
+      const isAllowed = table.admins.has(peer) || this.#isGranted(table, peer);
+      verdict = this.#cache.store(isAllowed ? Verdict.allowed : Verdict.refused);
     }
-    return cache[at + KEY_WORDS] === 1 || this.#routes.isLegacyNeighbour(peer);
+    return verdict === Verdict.allowed || this.#routes.isLegacyNeighbour(peer);
   }
 
   #isGranted(table: AddressGuardTable, peer: PeerName): boolean {
@@ -163,7 +154,7 @@ export class AddressGuard {
     return true;
   }
 
-  /** Puts the address into `#key`, or returns false if the frame has none. */
+  /** Puts the address into the cache's key, or returns false if the frame has none. */
   #readAddress(frame: FrameBytes, isSource: boolean): boolean {
     const { buffer, offset, bytes } = frame;
     const end = offset + bytes;

@@ -37,8 +37,7 @@ import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-port
 import { DropReason, errnoToDropReason } from './drop-reason.js';
 import { ForwardingLoopDetector } from './forwarding-loop-detector.js';
 import { ForwardingTable } from './forwarding-table.js';
-import type { GateTable } from './gate/gate-table.js';
-import { type GateRefusalSink, WorkerGate } from './gate/worker-gate.js';
+import { type GateRefusalSink, type GateState, WorkerGate } from './gate/worker-gate.js';
 import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
 import { PieceReassembler } from './inbound/piece-reassembler.js';
 import { InboundPipeline } from './inbound/pipeline.js';
@@ -296,8 +295,8 @@ export class DataPlane {
     this.#guard.setPublishedPorts(table);
   }
 
-  setWorkerGate(table: GateTable | null): void {
-    this.#gate.setTable(table);
+  setWorkerGate(state: GateState | null): void {
+    this.#gate.setState(state);
   }
 
   setForwarding(tables: ForwardingTables): void {

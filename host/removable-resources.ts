@@ -14,8 +14,10 @@ import {
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
   CONFLIST_FILE,
+  DEFAULT_SOCKET_PATH,
   DOCKER_PLUGIN_SOCKET_PATHS,
   EXIT_NFT_TABLE,
+  FLOW_FILE_SUFFIX,
   isWeaveRouterUnit,
   LEGACY_CNI_CONFIG_FILE,
   StateFileName,
@@ -254,6 +256,9 @@ function fileLeftovers(root: string): readonly RemovableHostResource[] {
       const idle = sockets.filter((path) => !used.includes(path));
       return idle.map((path) => `${root}${path}`).filter(existsSync);
     }),
+    files('UDP flows of a closed admin', () =>
+      [`${root}${DEFAULT_SOCKET_PATH}${FLOW_FILE_SUFFIX}`].filter(existsSync),
+    ),
     files('enabled systemd unit', () =>
       isWeaveRouterUnit(readRegularFileOrNull(unit) ?? '') ? [`${root}${unit}`] : [],
     ),

@@ -1,7 +1,6 @@
 /** What the main thread and the worker gate in each data plane thread share. */
-import { type Cidr, cidrContains, type Ip, ipBytes } from '../../lib/core/ip.js';
+import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
-import { createFlowBuffer, FLOW_KEY, FlowTable } from './flow-table.js';
 
 /** Destinations on an admin to which workers may open connections. */
 export interface Opening {
@@ -15,6 +14,8 @@ export interface Opening {
   readonly ports?: { readonly protocol: number; readonly first: number; readonly last: number };
   /** The source MAC addresses whose broadcasts the bridge keeps within `networks`. */
   readonly confinedMacs?: { readonly first: number; readonly last: number };
+  /** Whether its clients are on the Internet. They are countless, and our DNS server ignores them. */
+  readonly isPublished?: boolean;
 }
 
 export interface GateAttempt {
@@ -45,32 +46,10 @@ export interface GateTable {
   readonly dnsPorts: readonly number[];
   /** False while openings may be missing. The gate then drops silently, so that clients retry. */
   readonly isComplete: boolean;
-  readonly memory: GateMemory;
 }
 
-/** The buffers of the flow tables, which outlive each `GateTable`. */
-export interface GateMemory {
-  /** The flows other than TCP that this host or its workloads have started. */
-  readonly flows: SharedArrayBuffer;
-  /** The source addresses from which workers have recently sent packets to `dnsPorts`. */
-  readonly dnsClients: SharedArrayBuffer;
+export interface GateSettings {
+  readonly table: GateTable;
+  /** The descriptor from `openFlowFile`, which is the same for every table. */
+  readonly flowFile: number;
 }
-
-export const createGateMemory = (): GateMemory => ({
-  flows: createFlowBuffer(16),
-  dnsClients: createFlowBuffer(12),
-});
-
-/**
- * Returns whether a worker may have sent a DNS query that came from this address.
- * @param nowMs The result of `performance.now()`, which all threads of a process share.
- */
-export function isWorkerDnsClient({ dnsClients }: GateMemory, address: Ip, nowMs: number): boolean {
-  const given = Buffer.from(ipBytes(address));
-  const key = new Int32Array(FLOW_KEY.words);
-  if (given.length === 4) key.set([0xffff, given.readInt32BE()], FLOW_KEY.remote + 2);
-  else for (let i = 0; i < 4; i++) key[FLOW_KEY.remote + i] = given.readInt32BE(4 * i);
-  return new FlowTable(dnsClients).has(key, toSeconds(nowMs));
-}
-
-export const toSeconds = (ms: number): number => (ms / 1000) | 0;

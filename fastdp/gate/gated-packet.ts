@@ -124,3 +124,6 @@ export class GatedPacket {
 
 const isExtensionHeader = (protocol: number): boolean =>
   protocol === PROTOCOL.hopByHop || protocol === PROTOCOL.fragment || protocol === PROTOCOL.options;
+
+export const hasGroupMac = ({ buffer, offset }: FrameBytes): boolean =>
+  ((buffer[offset] as number) & 1) === 1;

@@ -1,10 +1,12 @@
 /**
  * Keeps workers from opening connections to an admin or its workloads, except through the
  * openings in its table. This is not done in nftables, because only the data plane knows which host
- * has sent a frame. So the gate also holds while the firewall is flushed, and needs no conntrack.
+ * has sent a frame. So the gate also holds while the firewall is flushed.
  *
  * TCP needs no state: without its SYN, a connection cannot exist. For other protocols, the gate
- * remembers the flows that leave this host, and admits their replies.
+ * remembers the flows that leave this host, and admits their replies. Conntrack cannot do that for
+ * it: bridged frames would need br_netfilter, which subjects them to other programs' firewalls, and
+ * one busy workload could fill the table that the whole host shares.
  * Source: spec/protocol.md 10.2.
  */
 import { ipFromBytes } from '../../lib/core/ip.js';
@@ -14,38 +16,37 @@ import type { ForwardingTable } from '../forwarding-table.js';
 import { readU32, readU48 } from '../packet/datagram-layout.js';
 import { Frame, type FrameBytes, parseFrame } from '../packet/frame.js';
 import { buildIcmpRefusal, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp-errors.js';
-import { createFlowBuffer, FLOW_KEY, FlowTable } from './flow-table.js';
-import { admitsAttempt, type GateTable, isOpenTo, toSeconds } from './gate-table.js';
-import { GatedPacket, PacketKind } from './gated-packet.js';
+import { NO_VERDICT, VerdictCache } from '../verdict-cache.js';
+import type { GateMemory } from './gate-memory.js';
+import { admitsAttempt, type GateTable, isOpenTo, type Opening } from './gate-table.js';
+import { GatedPacket, hasGroupMac, PacketKind } from './gated-packet.js';
 
 /** Receives the start of a refused IP packet. */
 export type GateRefusalSink = (packet: Uint8Array) => void;
 
-/** How long an idle flow is remembered, as conntrack does for a UDP stream. */
-const FLOW_SECONDS = 120;
-/** How long any host may answer a broadcast or multicast query, such as that of SSDP. */
-const QUERY_SECONDS = 10;
-/** This outlasts the time for which Linux keeps the first fragment of a DNS query. */
-const DNS_CLIENT_SECONDS = 120;
-const FOREVER_SECONDS = 2 ** 30 - 1;
-const VERDICT_CACHE_BITS = 10;
+/** What the table says about a worker's packets to one destination. */
+const Verdict = { closed: 1, open: 2, published: 3 } as const;
+/** The words of a verdict's key, which starts with the destination address. */
+const VERDICT_KEY = { worker: 4, service: 6, words: 7 } as const;
 const REPORTED_BYTES = 160;
 const ANSWER_LIMIT = { capacity: 200, refillMs: 1 };
 const REPORT_LIMIT = { capacity: 20, refillMs: 20 };
+
+export interface GateState {
+  readonly table: GateTable;
+  readonly memory: GateMemory;
+}
 
 export class WorkerGate {
   readonly #routes: ForwardingTable;
   readonly #onRefused: GateRefusalSink | undefined;
   readonly #packet = new GatedPacket();
-  readonly #key = new Int32Array(FLOW_KEY.words);
-  /** The verdicts of the openings, by worker and destination. Only a miss allocates. */
-  readonly #admitted = new FlowTable(createFlowBuffer(VERDICT_CACHE_BITS));
-  readonly #refused = new FlowTable(createFlowBuffer(VERDICT_CACHE_BITS));
+  readonly #verdicts = new VerdictCache(VERDICT_KEY.words);
   readonly #answerLimit = new TokenBucket(ANSWER_LIMIT, 0);
   readonly #reportLimit = new TokenBucket(REPORT_LIMIT, 0);
   readonly #answer = new Frame();
   readonly #answerBytes = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
-  #state: { table: GateTable; flows: FlowTable; dnsClients: FlowTable } | null = null;
+  #state: GateState | null = null;
   /** The peer that was last found to be a worker, and its name as two words of a key. */
   readonly #lastWorker = new Float64Array(1).fill(-1);
   readonly #lastWorkerWords = new Int32Array(this.#lastWorker.buffer);
@@ -55,16 +56,11 @@ export class WorkerGate {
     this.#onRefused = onRefused;
   }
 
-  /** @param table Null opens the gate, as on a worker. */
-  setTable(table: GateTable | null): void {
-    this.#state = table && {
-      table,
-      flows: new FlowTable(table.memory.flows),
-      dnsClients: new FlowTable(table.memory.dnsClients),
-    };
+  /** @param state Null opens the gate, as on a worker. */
+  setState(state: GateState | null): void {
+    this.#state = state;
     this.forgetPeers();
-    this.#admitted.clear();
-    this.#refused.clear();
+    this.#verdicts.clear();
   }
 
   /** Call this when the forwarding tables change, because they list the Weave Net 2 hosts. */
@@ -93,14 +89,8 @@ export class WorkerGate {
   /** Remembers the flow of a frame from the local bridge, so that its replies are admitted. */
   noteOutbound(frame: FrameBytes, nowMs: number): void {
     const packet = this.#packet;
-    if (this.#state === null || packet.read(frame) !== PacketKind.datagram) return;
-    const isQuery = hasGroupMac(frame);
-    // A service that announces itself from its own port is not asking for replies.
-    if (isQuery && packet.sourcePort === packet.destinationPort) return;
-    packet.toFlowKey(frame.buffer, false, this.#key);
-    if (isQuery) this.#clearRemoteEnd();
-    const untilSeconds = toSeconds(nowMs) + (isQuery ? QUERY_SECONDS : FLOW_SECONDS);
-    this.#state.flows.add(this.#key, untilSeconds);
+    if (this.#state !== null && packet.read(frame) === PacketKind.datagram)
+      this.#state.memory.noteOutbound(packet, frame, nowMs);
   }
 
   /** Returns whether a frame, which is provably from this peer, may reach the local bridge. */
@@ -111,27 +101,18 @@ export class WorkerGate {
     const kind = packet.read(frame);
     if (kind === PacketKind.control || kind === PacketKind.other)
       return kind === PacketKind.control;
-    const { buffer } = frame;
-    const key = this.#key;
-    const { dnsPorts } = state.table;
-    if (packet.destinationPort === dnsPorts[0] || packet.destinationPort === dnsPorts[1]) {
-      // No entry is evicted, because the DNS server would then take that worker for a local client.
-      packet.copyAddress(buffer, packet.sourceAt, key.fill(0), FLOW_KEY.remote);
-      const nowSeconds = toSeconds(nowMs);
-      if (!state.dnsClients.add(key, nowSeconds + DNS_CLIENT_SECONDS, nowSeconds)) return false;
-    }
-    if (kind === PacketKind.segment) return true;
-    this.#toVerdictKey(buffer);
-    if (this.#admitted.has(key, 0)) return true;
-    if (kind === PacketKind.datagram) {
-      if (this.#isReply(state.flows, buffer, toSeconds(nowMs))) return true;
-      if (hasGroupMac(frame) && this.#isConfinedBroadcast(state.table, peer, frame)) return true;
-      this.#toVerdictKey(buffer);
-    }
-    if (this.#refused.has(key, 0)) return false;
-    const isAdmitted = packet.isForListeners(buffer) || this.#isOpened(state.table, peer, buffer);
-    (isAdmitted ? this.#admitted : this.#refused).add(key, FOREVER_SECONDS);
-    return isAdmitted;
+    const { table, memory } = state;
+    const { destinationPort } = packet;
+    const mayBeDns = destinationPort === table.dnsPorts[0] || destinationPort === table.dnsPorts[1];
+    if (kind === PacketKind.segment && !mayBeDns) return true;
+    const verdict = this.#judge(table, peer, frame.buffer);
+    if (verdict === Verdict.published) return true;
+    const isAdmitted =
+      verdict === Verdict.open ||
+      kind === PacketKind.segment ||
+      (kind === PacketKind.datagram &&
+        (memory.isReply(packet, frame, nowMs) || this.#isConfinedBroadcast(table, peer, frame)));
+    return isAdmitted && (!mayBeDns || memory.noteDnsClient(packet, frame, peer, nowMs));
   }
 
   /**
@@ -149,43 +130,33 @@ export class WorkerGate {
     return bytes === 0 ? null : parseFrame(this.#answer, this.#answerBytes, 0, bytes);
   }
 
-  #isReply(flows: FlowTable, buffer: Uint8Array, nowSeconds: number): boolean {
-    const key = this.#key;
-    this.#packet.toFlowKey(buffer, true, key);
-    if (flows.has(key, nowSeconds)) return flows.add(key, nowSeconds + FLOW_SECONDS);
-    this.#clearRemoteEnd();
-    return flows.has(key, nowSeconds);
-  }
-
-  /** Turns the key of a flow into that of a query which any host may answer. */
-  #clearRemoteEnd(): void {
-    const key = this.#key.fill(0, FLOW_KEY.remote, FLOW_KEY.ports);
-    key[FLOW_KEY.ports] = (key[FLOW_KEY.ports] as number) & 0xffff_0000;
-  }
-
-  /** Writes a key that has the last worker in place of the remote end. */
-  #toVerdictKey(buffer: Uint8Array): void {
+  /** Returns the `Verdict` on the current packet. Only a miss in the cache allocates. */
+  #judge({ openings }: GateTable, worker: PeerName, buffer: Uint8Array): number {
     const packet = this.#packet;
-    const key = this.#key;
-    packet.copyAddress(buffer, packet.destinationAt, key, FLOW_KEY.local);
-    key[FLOW_KEY.remote] = 0;
-    key[FLOW_KEY.remote + 1] = 0;
-    key[FLOW_KEY.remote + 2] = this.#lastWorkerWords[1] as number;
-    key[FLOW_KEY.remote + 3] = this.#lastWorkerWords[0] as number;
-    key[FLOW_KEY.ports] = packet.destinationPort;
-    key[FLOW_KEY.protocol] = packet.protocol;
+    const { key } = this.#verdicts;
+    packet.copyAddress(buffer, packet.destinationAt, key, 0);
+    key[VERDICT_KEY.worker] = this.#lastWorkerWords[0] as number;
+    key[VERDICT_KEY.worker + 1] = this.#lastWorkerWords[1] as number;
+    key[VERDICT_KEY.service] =
+      (Number(packet.isIpv6) << 24) | (packet.protocol << 16) | packet.destinationPort;
+    const cached = this.#verdicts.lookUp();
+    if (cached !== NO_VERDICT) return cached;
+    return this.#verdicts.store(this.#searchOpenings(openings, worker, buffer));
   }
 
-  #isOpened({ openings }: GateTable, worker: PeerName, buffer: Uint8Array): boolean {
+  #searchOpenings(openings: readonly Opening[], worker: PeerName, buffer: Uint8Array): number {
     const { destinationAt, isIpv6, protocol, destinationPort: port } = this.#packet;
     const to = ipFromBytes(buffer.subarray(destinationAt, destinationAt + (isIpv6 ? 16 : 4)));
-    return openings.some((opening) => admitsAttempt(opening, { worker, to, protocol, port }));
+    const found = openings.filter((each) => admitsAttempt(each, { worker, to, protocol, port }));
+    if (found.some(({ isPublished }) => isPublished)) return Verdict.published;
+    return found.length > 0 || this.#packet.isForListeners(buffer) ? Verdict.open : Verdict.closed;
   }
 
   #isConfinedBroadcast({ openings }: GateTable, worker: PeerName, frame: FrameBytes): boolean {
     const { buffer, offset } = frame;
     const { isIpv6, destinationAt } = this.#packet;
-    if (isIpv6 || readU32(buffer, destinationAt) !== 0xffff_ffff) return false;
+    if (isIpv6 || !hasGroupMac(frame) || readU32(buffer, destinationAt) !== 0xffff_ffff)
+      return false;
     const mac = readU48(buffer, offset + 6);
     return openings.some((opening) => {
       const { first = Infinity, last = 0 } = opening.confinedMacs ?? {};
@@ -193,6 +164,3 @@ export class WorkerGate {
     });
   }
 }
-
-const hasGroupMac = ({ buffer, offset }: FrameBytes): boolean =>
-  ((buffer[offset] as number) & 1) === 1;

@@ -22,6 +22,8 @@ import type { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
 import { DataPlaneCounters } from '../counters.js';
 import { DataPlane } from '../data-plane.js';
 import { DropReason } from '../drop-reason.js';
+import { GateMemory } from '../gate/gate-memory.js';
+import { mapFlowFile } from '../gate/io/flow-file.js';
 import { BpfMacAddressMap } from '../kernel/io/bpf-mac-address-map.js';
 import { BpfMacTableMirror } from '../kernel/mac-table-mirror.js';
 import { DecryptResult } from '../keys/aead-keys.js';
@@ -136,6 +138,7 @@ export class DataPlaneLoop {
   #receiveFailures = 0;
   #errorCount = 0;
   #consecutiveErrors = 0;
+  #gateMemory: GateMemory | null = null;
 
   readonly #capturedFrameSinks: CapturedFrameSinks = {
     // If a segment was too big and caused an ICMP error, skip the rest of its GSO frame.
@@ -497,9 +500,13 @@ export class DataPlaneLoop {
       case 'published-ports':
         dataPlane.setPublishedPorts(command.table);
         return;
-      case 'worker-gate':
-        dataPlane.setWorkerGate(command.table);
+      case 'worker-gate': {
+        const { gate } = command;
+        if (gate !== null) this.#gateMemory ??= new GateMemory(mapFlowFile(gate.flowFile));
+        const memory = this.#gateMemory;
+        dataPlane.setWorkerGate(gate && memory && { table: gate.table, memory });
         return;
+      }
       case 'address-guard':
         dataPlane.setAddressGuard(command.table);
         return;

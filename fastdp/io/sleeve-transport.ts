@@ -27,7 +27,7 @@ import {
   type AddressRefusalSink,
   RefusalRateLimiter,
 } from '../address-guard.js';
-import type { GateTable } from '../gate/gate-table.js';
+import type { GateSettings } from '../gate/gate-table.js';
 import type { GateRefusalSink } from '../gate/worker-gate.js';
 import { combineFrameLoss } from '../link/frame-loss-meter.js';
 import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
@@ -257,8 +257,8 @@ export class SleeveTransport implements OverlayTransport {
   }
 
   /** Like `setAddressGuard`, for the worker gate. */
-  setWorkerGate(table: GateTable | null): void {
-    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'worker-gate', table });
+  setWorkerGate(gate: GateSettings | null): void {
+    for (const plane of [this, ...this.lanes]) plane.#send({ type: 'worker-gate', gate });
   }
 
   /** Calls `onAddressRefused`, unless another thread has just reported the same peer. */

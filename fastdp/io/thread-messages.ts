@@ -20,7 +20,7 @@ import type {
   TransportEvent,
 } from '../../mesh/overlay-transport.js';
 import type { AddressGuardTable } from '../address-guard.js';
-import type { GateTable } from '../gate/gate-table.js';
+import type { GateSettings } from '../gate/gate-table.js';
 import type { PublishedPortTable } from '../published-port-guard.js';
 import type { ObservedMac } from '../shared-mac-table-reader.js';
 import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
@@ -81,7 +81,7 @@ export type DataPlaneCommand =
   | { readonly type: 'pair-key'; readonly peer: PeerName; readonly key: PairKey }
   | { readonly type: 'workload-mtu'; readonly mtu: number }
   | { readonly type: 'address-guard'; readonly table: AddressGuardTable | null }
-  | { readonly type: 'worker-gate'; readonly table: GateTable | null }
+  | { readonly type: 'worker-gate'; readonly gate: GateSettings | null }
   | { readonly type: 'published-ports'; readonly table: PublishedPortTable | null }
   | { readonly type: 'pair-mtu'; readonly peer: PeerName; readonly mtu: number }
   | {

@@ -9,6 +9,8 @@ export const DEFAULT_HTTP_ADDRESS = '127.0.0.1:6784';
 export const DEFAULT_STATUS_ADDRESS = '127.0.0.1:6782';
 /** Root-only Unix socket of the control API. The CLI tries it before TCP. */
 export const DEFAULT_SOCKET_PATH = '/run/weave/weave.sock';
+/** Added to the control socket's path, this names the file with a closed admin's UDP flows. */
+export const FLOW_FILE_SUFFIX = '.flows';
 /**
  * A file next to the control socket, which exists if the Kubernetes node has been set up for pods
  * since it last booted.

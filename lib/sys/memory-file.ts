@@ -1,5 +1,5 @@
 /**
- * Creates in-memory files as input for child processes. Before version 1.0.2, `nft` opens its
+ * Creates in-memory files, mostly as input for child processes. Before version 1.0.2, `nft` opens its
  * standard input by path. That fails for the socket that Node normally gives a child as standard
  * input. Source: memfd_create(2).
  */

@@ -47,6 +47,7 @@ const PROT_NONE = 0;
 const PROT_READ_WRITE = 3;
 const PROT_READ_EXECUTE = 5;
 const MAP_PRIVATE_ANONYMOUS = 0x22;
+const MAP_SHARED_FIXED = 0x11;
 const MIN_PAGE_BYTES = 4096;
 /** The largest page size of any supported architecture. */
 const PAGE_BYTES = 65536;
@@ -125,16 +126,19 @@ export class NativeMemory {
   }
 
   /**
-   * Maps zero-filled memory at a random address, between inaccessible pages. An access beyond its
-   * first or last page raises SIGSEGV, or fails with EFAULT in a system call. The memory is
-   * unmapped when it is garbage-collected.
+   * Maps memory at a random address, between inaccessible pages. An access beyond its first or last
+   * page raises SIGSEGV, or fails with EFAULT in a system call. The memory is unmapped when it is
+   * garbage-collected.
+   * @param fd A file whose content to share. Without one, the memory is private and zero-filled.
    * @throws {SysError} If the memory cannot be mapped.
    */
-  static map(byteLength: number): NativeMemory {
+  static map(byteLength: number, fd?: number): NativeMemory {
     const bytes = byteLength + 2 * GUARD_BYTES;
     const address = reserveRandomPages(bytes);
-    checkSyscall(mprotect(address + GUARD_BYTES, byteLength, PROT_READ_WRITE), 'mprotect');
-    const buffer = koffi.view(address + GUARD_BYTES, byteLength);
+    const start = address + GUARD_BYTES;
+    if (fd === undefined) checkSyscall(mprotect(start, byteLength, PROT_READ_WRITE), 'mprotect');
+    else checkSyscall(mmap(start, byteLength, PROT_READ_WRITE, MAP_SHARED_FIXED, fd, 0), 'mmap');
+    const buffer = koffi.view(start, byteLength);
     unmap.register(buffer, { address, bytes });
     return new NativeMemory(new Uint8Array(buffer));
   }

@@ -74,6 +74,11 @@ const SECTIONS: Readonly<Record<string, readonly Limit[]>> = {
       'workloads/vms/vm-registry.ts MAX_ADDRESSES_PER_PORT',
       '`weave status` reports the port.',
     ],
+    [
+      'UDP flows on an admin that is closed to workers',
+      'fastdp/gate/flow-table.ts MAX_FLOWS_PER_OWNER',
+      "Fewer if `/run` is small. Further flows replace only that workload's oldest, and `weave status` reports it.",
+    ],
     ['Routes in a CNI configuration', 'workloads/cni/network-config.ts MAX_ROUTES'],
     [
       'Combinations of peer and port in a rule of a network policy',

@@ -4,20 +4,19 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import {
-  admitsAttempt,
-  createGateMemory,
-  type GateTable,
-  isWorkerDnsClient,
-  type Opening,
-} from '../../../fastdp/gate/gate-table.js';
+import { GateMemory } from '../../../fastdp/gate/gate-memory.js';
+import { admitsAttempt, type GateTable, type Opening } from '../../../fastdp/gate/gate-table.js';
+import { mapFlowFile, openFlowFile } from '../../../fastdp/gate/io/flow-file.js';
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.js';
+import { FLOW_FILE_SUFFIX } from '../../../lib/api/host-resource-names.js';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
 import { EVERY_SUBJECT } from '../../../lib/core/grant.js';
 import { type Ip, parseCidr } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { Problem } from '../../../lib/core/problem.js';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
 import type { AccessContext } from '../context.js';
+import { GATE_FULL } from '../problems.js';
 import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.js';
 import { IP_PROTOCOLS, listOpenings } from './openings.js';
 
@@ -29,8 +28,9 @@ interface AdminGateContext extends AccessContext {
 
 export class AdminGate {
   readonly #context: AdminGateContext;
-  readonly #memory = createGateMemory();
-  #table: Omit<GateTable, 'memory'> | null = null;
+  /** Null until the gate first closes. */
+  #flows: { readonly file: number; readonly memory: GateMemory } | null = null;
+  #table: GateTable | null = null;
 
   constructor(context: AdminGateContext) {
     const { names, store, env } = context;
@@ -39,8 +39,9 @@ export class AdminGate {
       (client) =>
         this.#table !== null &&
         !store.state.isExitNode &&
-        isWorkerDnsClient(this.#memory, client, env.clock.nowMs()),
+        this.#openFlows().memory.isWorkerDnsClient(client, env.clock.nowMs()),
     );
+    env.health.watch(() => this.#findOverflow());
   }
 
   /** Whether the network has a worker that lacks the grant `*`. */
@@ -73,8 +74,8 @@ export class AdminGate {
       store.update({ protectedTargets: [...protectedTargets] });
     const table = isClosed ? this.#buildTable(protectedTargets, isCurrent) : null;
     if (isDeepStrictEqual(table, this.#table)) return;
+    sleeve.setWorkerGate(table && { table, flowFile: this.#openFlows().file });
     this.#table = table;
-    sleeve.setWorkerGate(table && { ...table, memory: this.#memory });
   }
 
   /**
@@ -108,7 +109,26 @@ export class AdminGate {
         };
   }
 
-  #buildTable(protectedTargets: readonly string[], isCurrent: boolean): Omit<GateTable, 'memory'> {
+  #openFlows(): { readonly file: number; readonly memory: GateMemory } {
+    if (this.#flows !== null) return this.#flows;
+    const { config, env } = this.#context;
+    const file = openFlowFile(config.socketPath && config.socketPath + FLOW_FILE_SUFFIX, env.log);
+    this.#flows = { file, memory: new GateMemory(mapFlowFile(file)) };
+    return this.#flows;
+  }
+
+  #findOverflow(): Problem | null {
+    const overflow = this.#flows?.memory.findOverflow(this.#context.env.clock.nowMs());
+    if (!overflow) return null;
+    const { kind, address } = overflow;
+    const text =
+      kind === 'flows'
+        ? `${address} has more UDP flows than this admin can remember, so some replies to it from workers are refused`
+        : `a worker sends DNS queries from more addresses than this admin can remember, such as ${address}, so some of its queries are refused`;
+    return GATE_FULL.create('gate', text);
+  }
+
+  #buildTable(protectedTargets: readonly string[], isCurrent: boolean): GateTable {
     const { authority, config, names, localPeer, hasWaitedForPeers } = this.#context;
     const { grants } = authority.members;
     const isNetwork = (target: string): boolean => target.includes('/');

@@ -7,11 +7,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import {
-  createGateMemory,
-  isWorkerDnsClient,
-  type Opening,
-} from '../../../../fastdp/gate/gate-table.js';
+import { GateMemory } from '../../../../fastdp/gate/gate-memory.js';
+import type { Opening } from '../../../../fastdp/gate/gate-table.js';
 import { writeEncapsulationHeader, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
 import { concatBytes } from '../../../../lib/core/bytes.js';
 import { ipBytes, parseCidr, parseIp } from '../../../../lib/core/ip.js';
@@ -27,6 +24,7 @@ import {
   vlanTaggedFrame,
 } from '../../../sim/world/frames.js';
 import { arp, KEY, NAME_A } from '../../../sim/world/two-planes.js';
+import { createFlowMemory } from '../../../support/fakes/flow-memory.js';
 
 const [HOME_MAC, SERVER_MAC, CABIN_MAC, SHED_MAC] = [MAC_A, MAC_B, MAC_C, MAC_C + 1];
 const [TCP, UDP, SYN, ACK] = [6, 17, 0x02, 0x10];
@@ -82,11 +80,12 @@ function chain({ openings = [] as Opening[], isComplete = true, isEncrypted = tr
   };
   for (const [a, b] of links) network.connect(a, b, isEncrypted ? KEY : null);
   network.run(400);
+  const createGateMemory = () => new GateMemory(createFlowMemory({ limitBytes: 0 }));
   const memory = createGateMemory();
   const trusted = new Set([home.name, cabin.name, shed.name]);
   const table = { trusted, openings, dnsPorts: [53, 6786], isComplete };
   for (const node of [home, cabin, shed])
-    node.plane.setWorkerGate({ ...table, memory: node === cabin ? memory : createGateMemory() });
+    node.plane.setWorkerGate({ table, memory: node === cabin ? memory : createGateMemory() });
   /** Returns and forgets the frames that each host has written to its bridge. */
   const delivered = (): Uint8Array[][] => {
     network.run(20);
@@ -100,7 +99,8 @@ function chain({ openings = [] as Opening[], isComplete = true, isEncrypted = tr
     network.capture(server, frame);
     return delivered()[2]?.length === 1;
   };
-  const close = (): void => cabin.plane.setWorkerGate({ ...table, openings: [], memory });
+  const close = (): void =>
+    cabin.plane.setWorkerGate({ table: { ...table, openings: [] }, memory });
   return { network, home, server, cabin, shed, memory, delivered, passes, close };
 }
 
@@ -138,13 +138,32 @@ for (const { server: from, cabin: to, icmp, group } of FAMILIES) {
       ports: { protocol: UDP, first: 53, last: 53 },
     };
     const { network, memory, passes } = chain({ openings: [dns] });
-    const isMarked = (address: string) =>
-      isWorkerDnsClient(memory, parseIp(address), network.nowMs);
+    const isMarked = (address: string) => memory.isWorkerDnsClient(parseIp(address), network.nowMs);
     assert.ok(!isMarked(from));
     assert.ok(passes(frameOf(udp(from, to, 40_000, 53))));
     assert.deepEqual([isMarked(from), isMarked(to)], [true, false]);
   });
 }
+
+test("a worker's surplus of DNS clients is reported, and closes no published port 53", () => {
+  const dns = { protocol: UDP, first: 53, last: 53 };
+  const { network, memory, passes } = chain({
+    openings: [
+      { addresses: new Set([parseIp(CABIN)]), ports: dns },
+      { addresses: new Set([parseIp('10.32.0.9')]), ports: dns, isPublished: true },
+    ],
+  });
+  const sources = Array.from({ length: 1100 }, (_, at) => `11.0.${at >> 8}.${at & 255}`);
+  const ask = (to: string) => sources.filter((from) => passes(frameOf(udp(from, to, 1, 53))));
+  const admitted = ask(CABIN);
+  assert.ok(admitted.length < sources.length);
+  assert.ok(admitted.every((each) => memory.isWorkerDnsClient(parseIp(each), network.nowMs)));
+  assert.deepEqual(memory.findOverflow(network.nowMs), {
+    kind: 'dns-clients',
+    address: sources.findLast((each) => !admitted.includes(each)),
+  });
+  assert.deepEqual(ask('10.32.0.9'), sources);
+});
 
 test('a SYN is refused in any disguise, also after a cached flow', () => {
   const { passes } = chain();
