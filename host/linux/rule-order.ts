@@ -2,7 +2,7 @@
  * Decides where the router's policy routing rules stand among those of other programs.
  *
  *   1. our rules that match only our own marks
- *   2. other programs' rules for some traffic, with a priority below 5000
+ *   2. other programs' rules for some traffic
  *   3. our rules for the overlay's destinations: its subnets, containers and routed LANs
  *   4. other programs' rules for all traffic, such as those of Tailscale and wg-quick
  *   5. our rules that stand in for the main table's default route
@@ -10,14 +10,17 @@
  * The groups 1 and 3 are the early rules. No fixed priority keeps them early: the kernel puts a rule
  * without a priority just before the first one after `local`, and wg-quick adds two such rules.
  * Below priority 3, ours would force both to 0, which reverses them and sends the LAN into the
- * tunnel. So the early rules start ahead of Tailscale's 5210, and move when a rule gets ahead of
+ * tunnel. Below 5270, they would put wg-quick ahead of a Tailscale that starts later, whose traffic it
+ * would then take. So the early rules stand as late as they can, and move when a rule gets ahead of
  * them. Source: `fib_default_rule_pref` in net/core/fib_rules.c, wg-quick(8).
  */
 import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
 
 /** An early rule moves in steps of this size, so the remainder of its priority is its slot. */
 const BLOCK = 20;
-const HOME = 5_000;
+const HOME = 32_700;
+/** Tailscale's rules, of which only the last is a rival. The early rules must precede them all. */
+const TAILSCALE_PRIORITIES = { first: 5_210, last: 5_270 };
 
 /** The priorities of the early rules, unless they have had to move. */
 export const EARLY_PRIORITIES = {
@@ -79,7 +82,10 @@ export const isCatchAll = (rule: RoutingRule): boolean =>
 
 /** Returns the start of the last block that lies entirely ahead of the rules, or else 0. */
 function findBlockBefore(rules: readonly RoutingRule[]): number {
-  const first = Math.min(HOME + BLOCK, ...rules.map(({ priority }) => priority + 1));
+  const priorities = rules.map(({ priority }) =>
+    priority === TAILSCALE_PRIORITIES.last ? TAILSCALE_PRIORITIES.first : priority,
+  );
+  const first = Math.min(HOME + BLOCK, ...priorities.map((priority) => priority + 1));
   return Math.max(0, (Math.floor(first / BLOCK) - 1) * BLOCK);
 }
 

@@ -109,7 +109,7 @@ for (const [name, { commands, theirs }] of Object.entries(VPNS)) {
       assertDevices(theirs);
       const foreign = run('-4 rule', '-6 rule').replaceAll(/.*proto 87.*\n/g, '');
       if (order === 'before') install();
-      else if (name === 'wg-quick') withNetlink(handle, moveEarlyRules);
+      else withNetlink(handle, moveEarlyRules);
       assertDevices({ ...OURS, ...theirs });
       const moved = run('-4 rule', '-6 rule');
       install();
@@ -118,6 +118,18 @@ for (const [name, { commands, theirs }] of Object.entries(VPNS)) {
       assert.equal(run('-4 rule', '-6 rule'), foreign);
     });
 }
+
+test('wg-quick stays behind a later Tailscale, as it does without the router', (t) => {
+  if (!requireNetns(t)) return;
+  const { handle, run, install, assertDevices } = createHost(t);
+  install();
+  const tailscale = [...listTailscaleCommands([]), 'route add 100.64.0.1 dev tailscale0 table 52'];
+  for (const commands of [listWgQuickCommands(), tailscale]) {
+    run(...commands);
+    withNetlink(handle, moveEarlyRules);
+  }
+  assertDevices({ ...OURS, '100.64.0.1': 'tailscale0', '203.0.113.1': 'wg0' });
+});
 
 test('the rules return to their place after wg-quick, and replace those of an earlier version', (t) => {
   if (!requireNetns(t)) return;
