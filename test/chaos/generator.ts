@@ -83,7 +83,7 @@ const OUTAGE_WEIGHTS = {
 const BUILD_UP_STEPS = 6;
 
 /** The share of steps that start or stop a neighbour, where hosts can have them. */
-const NEIGHBOUR_SHARE = 0.3;
+const NEIGHBOUR_SHARE = 0.4;
 
 /** Returns the step that a reference means in the model's current state, if it is possible. */
 export function findStep(

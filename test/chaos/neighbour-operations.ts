@@ -1,13 +1,13 @@
 /** Starts and stops the other programs on a host (neighbours.sh). */
 import type { Neighbour } from '../support/lab/neighbours.js';
 import { listPossibleNeighbours } from './environment.js';
-import type { Host, Model } from './model.js';
+import { type Host, isRunning, type Model } from './model.js';
 import type { Operation } from './step.js';
 
 /** Returns whether wg-quick's default route would contradict what the operator has set up. */
 const conflictsWithVpn = (model: Model, host: Host): boolean =>
-  // Its rules would come before Tailscale's, with or without a router.
-  host.neighbours.includes('tailscale') ||
+  // Only a running router can make room for it (spec/behaviour/routes.md#other-vpns).
+  (host.role !== null && !isRunning(host)) ||
   // An exit node is another default route.
   host.exit !== null ||
   // A server's replies to its clients must not enter a VPN.
@@ -18,6 +18,14 @@ const canStart = (model: Model, host: Host, name: Neighbour): boolean =>
   (name !== 'wg_quick' || !conflictsWithVpn(model, host)) &&
   // The first login needs the Internet, which an exit node may block.
   (name !== 'tailscale' || host.exit === null);
+
+/** With or without a router, wg-quick takes the traffic of a Tailscale that has started earlier. */
+function listStartCommands({ id, neighbours }: Host, name: Neighbour): string[] {
+  const start = `start_neighbour ${id} ${name}`;
+  return name === 'wg_quick' && neighbours.includes('tailscale')
+    ? [`stop_neighbour ${id} tailscale`, start, `start_neighbour ${id} tailscale`]
+    : [start];
+}
 
 /** Returns the powered hosts that can have neighbours, whether or not they run a router. */
 const listCrowdedHosts = (model: Model): Host[] =>
@@ -30,7 +38,7 @@ export const NEIGHBOUR_OPERATIONS: Record<string, Operation> = {
         .filter((name) => canStart(model, host, name))
         .map((name) => ({
           title: `${name} on ${host.id}`,
-          commands: [`start_neighbour ${host.id} ${name}`],
+          commands: listStartCommands(host, name),
           apply: () => host.neighbours.push(name),
         })),
     ),

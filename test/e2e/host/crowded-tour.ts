@@ -19,7 +19,7 @@ import {
   type CrowdedHost,
   HOME_PORT,
 } from '../../support/lab/crowded-host.js';
-import { formatProbe, type NeighbourProbe } from '../../support/lab/neighbours.js';
+import { formatProbe, type Neighbour, type NeighbourProbe } from '../../support/lab/neighbours.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -86,9 +86,11 @@ class Tour {
   }
 
   /** In the order `after`, makes the neighbours the last programs to have changed the hosts. */
-  async restartNeighbours(title: string): Promise<void> {
+  async restartNeighbours(title: string, except?: Neighbour): Promise<void> {
     if (this.#order === 'before') return;
-    await this.step(title, () => Promise.all(this.#hosts.map((host) => host.restart())));
+    const restart = (host: CrowdedHost) =>
+      host.restart(host.neighbours.filter((name) => name !== except));
+    await this.step(title, () => Promise.all(this.#hosts.map(restart)));
   }
 
   async #check(): Promise<void> {
@@ -179,8 +181,8 @@ async function disruptRouters(tour: Tour, { server, home }: Crowd): Promise<void
   ] as const) {
     tour.promises = [];
     await tour.step(title, () => onBoth(script));
-    await tour.restartNeighbours('start the neighbours without routers');
-    // A killed router reports its crash, so only its traffic must be as before.
+    // Only a running router can make room for wg-quick (spec/behaviour/routes.md#other-vpns).
+    await tour.restartNeighbours('start the neighbours without routers', 'wg_quick');
     tour.promises = promises;
     await tour.step('start the routers again', () => onBoth('weave launch'));
   }
@@ -201,9 +203,11 @@ async function leave(tour: Tour, { server, home }: Crowd): Promise<void> {
   await tour.step('uninstall', async () => {
     tour.promises = [];
     tour.protections = [];
-    // A purge leaves the settings alone if it finds the package's program.
+    // A purge leaves the settings alone if it finds the package's program. Docker creates
+    // docker_gwbridge for the containers of any plugin, and never removes it.
     const purge = `set -e; (cd /root/shop; docker compose down); rm /usr/bin/weave
-      ${NPM_STOP} --purge --yes`;
+      ${NPM_STOP} --purge --yes
+      docker network rm docker_gwbridge`;
     await Promise.all([server, home].map(({ machine }) => machine.ok(purge)));
   });
 }

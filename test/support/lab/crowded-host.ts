@@ -32,8 +32,8 @@ import { WholeHost } from './whole-host.js';
 /** The time that a VPN may need to find its path after it starts. */
 const START_MS = 15_000;
 
-/** Prints the host's network settings. Counters, and addresses that Docker chooses, are left out. */
-const SHOW_HOST = `ip -4 rule; ip -6 rule; ip -4 route show table all; ip -4 -brief address
+/** Prints the host's network settings. It omits priorities, which the kernel may choose. */
+const SHOW_HOST = `{ ip -4 rule; ip -6 rule; } | cut -f2; ip -4 route show table all; ip -4 -brief address
   nft --stateless list ruleset 2>/dev/null; cat /etc/hosts /etc/resolv.conf
   sysctl -a -r '^net\\.(bridge|core|ipv[46])\\.' 2>/dev/null | grep -v '\\.veth'`;
 
@@ -43,7 +43,7 @@ export class CrowdedHost {
   readonly machine: WholeHost;
   readonly address: string;
   readonly #place: NeighbourHost;
-  readonly #neighbours: readonly Neighbour[];
+  readonly neighbours: readonly Neighbour[];
   readonly #openPorts: string;
   readonly #shells: Readonly<Record<NeighbourProbe['from'], Shell>>;
   /** The settings of each running neighbour, as they were when it had started. */
@@ -60,13 +60,13 @@ export class CrowdedHost {
     this.machine = machine;
     this.address = place.address;
     this.#place = place;
-    this.#neighbours = neighbours;
+    this.neighbours = neighbours;
     this.#openPorts = openPorts;
     this.#shells = { ...others, host: (script) => machine.ok(script) };
   }
 
   /** Starts neighbours, waits until they work, and records their settings. */
-  async start(neighbours = this.#neighbours): Promise<void> {
+  async start(neighbours = this.neighbours): Promise<void> {
     for (const name of neighbours)
       await this.#call(`start_${name} ${name === 'ufw' ? this.#openPorts : ''}`);
     await waitFor(`the neighbours of host${this.#place.number}`, START_MS, async () => {
@@ -77,7 +77,7 @@ export class CrowdedHost {
   }
 
   /** Stops neighbours and starts them again, so that they come after the router. */
-  async restart(neighbours = this.#neighbours): Promise<void> {
+  async restart(neighbours: readonly Neighbour[]): Promise<void> {
     for (const name of neighbours.toReversed()) await this.#call(`stop_${name}`);
     await this.start(neighbours);
   }

@@ -110,6 +110,8 @@ ask_tailnet() { ask "$(tailscale ip -4 "host$1")" "$2"; }
 private_key() { printf 'key%4d%25s' "$1" '' | base64; }
 
 start_wg_quick() {
+  # If Tailscale has just stopped, the router needs a moment to move its rules back.
+  timeout 10 sh -c 'while ip rule | grep -qE "^[0-9]{1,4}:.* proto 87"; do sleep 0.1; done' || true
   install -m 600 /dev/stdin "$FILES/wg0.conf" <<END
 [Interface]
 PrivateKey = $(private_key "$number")
@@ -179,6 +181,10 @@ services:
     ports: ['7002:80']
     restart: always
     stop_signal: SIGKILL
+networks:
+  default:
+    driver_opts: { com.docker.network.bridge.name: media0 }
+    ipam: { config: [subnet: 172.28.0.0/24] }
 END
   compose up -d
 }
