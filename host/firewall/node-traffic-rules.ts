@@ -32,7 +32,12 @@ import { renderConnectionFlag } from './connection-flags.js';
 import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.js';
 import type { NftChains, NftSets } from './nft-table-spec.js';
 import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
-import type { HostRulesetInput } from './ruleset-input.js';
+import type { HostRulesetInput, NodeAddresses } from './ruleset-input.js';
+
+export interface RoutedNodes extends NodeAddresses {
+  /** Those of the destinations that another VPN carries, each with that VPN's interface. */
+  readonly tunnelled?: readonly { readonly address: Ip; readonly device: string }[];
+}
 
 const { direct, detour } = NODE_MARKS;
 const addMark = ({ value }: { readonly value: number }): string =>
@@ -144,9 +149,26 @@ function renderNewRules(host: HostRulesetInput, family: Family): string[] {
       ),
     ),
     ...matchNetworks('daddr', isOnTrustedSubnet ? trusted : []).map((to) => `${to} accept`),
+    ...matchTunnelled(host.nodes, family).map((match) => `${match} accept`),
     // This covers any source, because a gateway pod also sends from ranges outside the overlay.
     `${ip} daddr != ${overlay} ether saddr != @members ${addMark(detour)}`,
   ];
+}
+
+/**
+ * Matches the connections that stay on another VPN's tunnel. The route is looked up for each one, so
+ * they use the overlay as soon as the tunnel is gone, even if no router is running.
+ */
+function matchTunnelled(nodes: RoutedNodes | null, family: Family): string[] {
+  return [...Map.groupBy(nodes?.tunnelled ?? [], ({ device }) => device)].flatMap(([device, all]) =>
+    matchAddresses(
+      'daddr',
+      ofFamily(
+        all.map(({ address }) => address),
+        family,
+      ),
+    ).map((to) => `${to} fib daddr oifname "${device}"`),
+  );
 }
 
 /**

@@ -27,10 +27,11 @@ import {
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
 import { NODE_MARKS } from '../firewall/layout.js';
-import type { NodeAddresses } from '../firewall/ruleset-input.js';
+import type { RoutedNodes } from '../firewall/node-traffic-rules.js';
 import type { HostNetworkContext } from '../linux/host-deps.js';
 import { NODE_VETH } from '../linux/interface-names.js';
 import { withNetlink } from '../linux/netns-manager.js';
+import { isVpnTunnel, readTunnelRoutes } from '../linux/other-tunnels.js';
 import { createRoutingRule, syncPolicyRouting } from '../linux/policy-routing.js';
 import { EARLY_PRIORITIES } from '../linux/rule-order.js';
 
@@ -57,14 +58,14 @@ const VETH_ADDRESS = parseCidr('127.87.78.1/32');
 export class NodeRouteManager {
   readonly #context: HostNetworkContext;
   #plan: NodeRoutingPlan | null = null;
-  #addresses: NodeAddresses = { sources: [], destinations: [] };
+  #addresses: RoutedNodes = { sources: [], destinations: [], tunnelled: [] };
 
   constructor(context: HostNetworkContext) {
     this.#context = context;
   }
 
   /** The addresses that are in force. The firewall must be applied after they have changed. */
-  get addresses(): NodeAddresses {
+  get addresses(): RoutedNodes {
     return this.#addresses;
   }
 
@@ -74,12 +75,26 @@ export class NodeRouteManager {
       withNetlink(this.#context.netns.host, (netlink) =>
         FAMILIES.flatMap((family) => netlink.routes(family, table)),
       );
+    const destinations = read(NODE_ROUTING_TABLE)
+      .filter(({ gateway, interfaceIndex }) => gateway !== null || interfaceIndex === 0)
+      .map(({ destination }) => destination.address);
     this.#addresses = {
       sources: [...new Set(read(NODE_DETOUR_ROUTING_TABLE).flatMap(({ source }) => source ?? []))],
-      destinations: read(NODE_ROUTING_TABLE)
-        .filter(({ gateway, interfaceIndex }) => gateway !== null || interfaceIndex === 0)
-        .map(({ destination }) => destination.address),
+      destinations,
+      tunnelled: this.#findTunnelled(destinations),
     };
+  }
+
+  /** Returns the addresses to which another VPN has a route other than its default route. */
+  #findTunnelled(addresses: readonly Ip[]): NonNullable<RoutedNodes['tunnelled']> {
+    const { netns, monitor } = this.#context;
+    const { links } = monitor.interfaces();
+    const routes = withNetlink(netns.host, (netlink) => readTunnelRoutes(netlink, links));
+    return addresses.flatMap((address) => {
+      const covering = routes.filter(({ destination }) => cidrContains(destination, address));
+      const devices = new Set(covering.map(({ device }) => device));
+      return [...devices].map((device) => ({ address, device }));
+    });
   }
 
   /**
@@ -90,16 +105,24 @@ export class NodeRouteManager {
   sync(exposed: readonly Cidr[], plan = this.#plan): void {
     if (plan === null) return;
     this.#plan = plan;
-    const { config, netns, sysctl } = this.#context;
+    const { config, netns, sysctl, monitor } = this.#context;
+    const tunnels = monitor.interfaces().links.filter(isVpnTunnel);
     const veth = withNetlink(netns.host, (netlink) => setUpVeth(netlink, config.bridge));
     sysctl.writeAll(netns.host, buildSysctls(config.bridge, exposed));
     withNetlink(netns.host, (netlink) => {
       const bridge = netlink.link(config.bridge);
       // The kernel rejects a route over an interface that is down, or with a missing source.
       if (!bridge.isUp) return;
-      const local = new Set(netlink.addresses().map(({ address }) => address));
+      const assigned = netlink.addresses();
+      const local = new Set(assigned.map(({ address }) => address));
       const subnets = exposed.filter(({ address }) => local.has(address)).map(networkOf);
-      const sources = plan.sources.filter((address) => local.has(address));
+      // Tailscale drops a packet that has one of its addresses and arrives on another interface.
+      const usableSources = assigned.filter(
+        ({ interfaceIndex }) => !tunnels.some(({ index }) => index === interfaceIndex),
+      );
+      const sources = plan.sources.filter((ip) =>
+        usableSources.some(({ address }) => address === ip),
+      );
       const usable = plan.routes.flatMap((route) => makeUsable(route, subnets, local));
       const routes = buildTables({ routes: usable, sources }, subnets, bridge, veth);
       const families = FAMILIES.filter((family) =>
@@ -120,7 +143,8 @@ export class NodeRouteManager {
         }),
       ]);
       syncPolicyRouting(netlink, { purpose: 'nodes', families: FAMILIES, routes, rules });
-      this.#addresses = { sources, destinations: usable.map(({ address }) => address) };
+      const destinations = usable.map(({ address }) => address);
+      this.#addresses = { sources, destinations, tunnelled: this.#findTunnelled(destinations) };
     });
   }
 }

@@ -8,10 +8,10 @@
  *
  * @suite ci
  * @safety
- * @tools busybox tcpdump
+ * @tools busybox socat tcpdump
  */
 import assert from 'node:assert/strict';
-import { statSync } from 'node:fs';
+import { existsSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildBridgeTable } from '../../../host/firewall/bridge-rules.js';
 import { buildHostTable } from '../../../host/firewall/host-ruleset.js';
@@ -22,7 +22,7 @@ import {
   NO_ROUTED_LAN_SUBNETS,
 } from '../../../host/firewall/ruleset-input.js';
 import type { HostNetworkContext } from '../../../host/linux/host-deps.js';
-import type { NetnsHandle } from '../../../host/linux/netns-manager.js';
+import { monitorOf, type NetnsHandle } from '../../../host/linux/netns-manager.js';
 import { createSysctlFiles } from '../../../host/linux/sysctl-files.js';
 import { NodeRouteManager, type NodeRoutingPlan } from '../../../host/routes/node-route-manager.js';
 import {
@@ -42,6 +42,13 @@ import { e2e } from '../../support/e2e.js';
 import { testEnv } from '../../support/env.js';
 import type { Lab } from '../../support/lab/lab.js';
 import { captureReadable, MARKER } from '../../support/underlay-capture.js';
+import {
+  listTailscaleCommands,
+  listTunnelCommands,
+  listWgQuickCommands,
+  TAILSCALE_DOWN,
+  WG_QUICK_DOWN,
+} from '../../support/vpn-rules.js';
 import { waitFor } from '../../support/wait.js';
 
 const LIMIT_MS = 20_000;
@@ -142,6 +149,7 @@ class TestNode {
       config: { bridge: 'weave' },
       netns: { host },
       sysctl,
+      monitor: monitorOf(host),
     });
   }
 
@@ -173,7 +181,10 @@ class TestNode {
       ...{ dnsPort: null, dnsRedirect: null, hasNetworkPolicies: true, isKubernetesNode: true },
       enabledForwarding: { globalSwitch: '1', links: [] },
       exposures: bridgeAddresses.map((cidr) => ({ cidr, masquerade: true, open: false })),
-      otherAddresses: FAMILIES.map((family) => toHostCidr(addressOf(n, family))),
+      otherAddresses: [
+        ...FAMILIES.map((family) => addressOf(n, family)),
+        parseIp(`100.64.0.${n}`),
+      ].map(toHostCidr),
       containerBridges: DOCKER_BRIDGES,
       unmasqueradedRanges: FAMILIES.map(
         (family) => `${overlayIp(n, 1, family)}-${overlayIp(n, 9, family)}`,
@@ -191,7 +202,7 @@ class TestNode {
 
 e2e(
   "a pod's connections to other nodes use the overlay, and keep their source",
-  ['busybox', 'tcpdump'],
+  ['busybox', 'socat', 'tcpdump'],
   async (lab, t) => {
     const switches = { underlay: lab.addNetns('underlay'), overlay: lab.addNetns('overlay') };
     addLan(lab, switches.underlay, Object.values(NETWORKS));
@@ -294,6 +305,59 @@ e2e(
           assert.deepEqual(await answers, expected, damage);
         });
         assert.deepEqual(seen, [], damage);
+      }
+    });
+    await t.test("wg-quick's default route takes none of these connections", async () => {
+      const inBothFamilies = async (commands: readonly string[]) => {
+        const script = commands.flatMap((text) => FAMILIES.map((it) => `ip -${it} ${text}`));
+        for (const { netns } of [first, second])
+          assert.equal((await lab.exec(netns, ['sh', '-ec', script.join(';')])).code, 0);
+      };
+      for (const { netns } of [first, second])
+        lab.ip(netns, listTunnelCommands('wg0', '10.8.0.2/32'));
+      await inBothFamilies(listWgQuickCommands());
+      for (const node of [first, second]) node.configure();
+      await expectAllPaths((family) => addressOf(1, family));
+      await inBothFamilies(WG_QUICK_DOWN);
+      for (const { netns } of [first, second]) lab.ip(netns, ['link del wg0']);
+    });
+    await t.test("a node's address on Tailscale is reached through Tailscale", async () => {
+      const tailnetIp = (n: number): Ip => parseIp(`100.64.0.${n}`);
+      const socket = (n: number): string => join(lab.folder, `tunnel${n}`);
+      for (const [node, n, other] of [
+        [first, 1, 2],
+        [second, 2, 1],
+      ] as const) {
+        lab.ip(node.netns, listTunnelCommands('tailscale0', `${tailnetIp(n)}/32`));
+        lab.ip(node.netns, listTailscaleCommands([tailnetIp(other)]));
+        lab.nft(
+          node.netns,
+          `table ip tailscale { chain in { type filter hook input priority 0
+            iifname != { lo, tailscale0 } ip saddr 100.64.0.0/10 drop; }; }`,
+        );
+        // socat would exit if it had to send a router solicitation before its peer has started.
+        lab.sysctl(node.netns, 'net/ipv6/conf/tailscale0/disable_ipv6', '1');
+        const ends = [
+          'TUN,tun-name=tailscale0,iff-no-pi,iff-up',
+          `UNIX-SENDTO:${socket(other)},bind=${socket(n)}`,
+        ];
+        lab.start(node.netns, ['socat', ...ends], { label: `tunnel${n}` });
+        const { routes, sources } = planFor(n);
+        const route = { address: tailnetIp(other), via: overlayIp(other, 1, 4) };
+        node.configure({ routes: [...routes, route], sources: [tailnetIp(n), ...sources] });
+      }
+      await waitFor('the tunnel', LIMIT_MS, () => [1, 2].map(socket).every(existsSync));
+      const seen = await readable(async () => {
+        assert.equal(await ask(first.pod, tailnetIp(2)), `node2 ${tailnetIp(1)}`);
+        assert.equal(await ask(first.pod, addressOf(2, 4)), `node2 ${addressOf(1, 4)}`);
+        // Without its route, the address is reached through the overlay, and not on the underlay.
+        lab.ip(first.netns, ['route flush table 52']);
+        assert.equal(await ask(first.pod, tailnetIp(2)), `node2 ${addressOf(1, 4)}`);
+      });
+      assert.deepEqual(seen, []);
+      for (const node of [first, second]) {
+        lab.ip(node.netns, [...TAILSCALE_DOWN, 'addr flush dev tailscale0']);
+        node.configure();
       }
     });
     await t.test("a node's own connections stay on the underlay", () =>
