@@ -27,6 +27,7 @@ import {
   Protocol,
   udp,
 } from '../../support/traffic/frames.js';
+import { listTunnelCommands, listWgQuickCommands } from '../../support/vpn-rules.js';
 import { waitFor } from '../../support/wait.js';
 import { HostFixture, PEER_MAC, run } from './rig.js';
 
@@ -644,6 +645,20 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   assert.equal(await passes(), true);
   await network.reconcile();
   assert.doesNotMatch(problemLines(rig.health).join(), /iptables-legacy/);
+});
+
+test('probes pass through a default route whose interface has no MAC address', async (t) => {
+  if (!ready(t)) return;
+  const rig = await HostFixture.create(t);
+  for (const command of [...listTunnelCommands('wg0', '10.8.0.2/32'), ...listWgQuickCommands()])
+    await rig.ip(...command.split(' '));
+  const network = await rig.up();
+  const packet = { from: '203.0.113.9', fromPort: 4444, to: '10.8.0.2', toPort: 6783 } as const;
+  const probe = async () => (await network.probeFirewall([{ ...packet, protocol: 'tcp' }]))[0];
+  assert.equal((await probe())?.refusal, null);
+  const chain = 'chain input { type filter hook input priority 0; iifname wg0 drop; }';
+  await rig.inside(rig.host, 'nft', `table inet own { ${chain}; }`);
+  assert.equal((await probe())?.refusal?.chain, 'inet own input');
 });
 
 test('a host with a default-deny firewall accepts DNS queries from newly created Docker networks', async (t) => {
