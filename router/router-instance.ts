@@ -9,6 +9,7 @@ import { resolve } from 'node:path';
 import { Enforcement, startAccess } from '../features/access/index.js';
 import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/index.js';
 import { preloadDockerModules, startDocker } from '../features/docker/index.js';
+import { listPlacedNames } from '../features/docker/placements/index.js';
 import { dockerStateSection } from '../features/docker/state.js';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
 import { watchCluster } from '../features/kubernetes/index.js';
@@ -18,7 +19,11 @@ import {
 } from '../features/kubernetes/network-policy/index.js';
 import { startMembership, startRejoining } from '../features/membership/index.js';
 import { startMulticast } from '../features/multicast/index.js';
-import { loadPublications, startPublications } from '../features/publications/index.js';
+import {
+  listNonClients,
+  loadPublications,
+  startPublications,
+} from '../features/publications/index.js';
 import type { HostContext, MeshContext } from '../host/context.js';
 import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.js';
 import type { ResetReply } from '../lib/api/router-client.js';
@@ -116,7 +121,11 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const published = loadPublications(context);
   const listPublications = () => published?.listWithAddresses() ?? [];
   const { rules, grants, portRules } = startAccess(
-    { ...context, sleeve, lans, listLans, docker, listPublications },
+    {
+      ...{ ...context, sleeve, lans, listLans, docker, listPublications },
+      listPlacedNames: () => (context.members ? listPlacedNames(context.members) : []),
+      listNonClients: () => listNonClients({ ...context, listLans }),
+    },
     enforcement,
   );
   const publications = startPublications(

@@ -159,6 +159,7 @@ export const allow = defineChangeCommand({
             : [heading, ...indented(rules)];
     const lines = [
       ...summary,
+      ...listed('Published ports that stay open to public clients', reply.published ?? []),
       ...(outside && rules.length > 0 ? [NO_EGRESS_RULES] : []),
       ...formatUnmatchedEnds(isNew ? unmatched.filter((end) => end !== outside) : []),
       ...listed(GRANTED, reply.granted),

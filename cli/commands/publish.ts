@@ -32,9 +32,7 @@ export const publish = defineChangeCommand({
     if (remove && !isInForce) setExitCode(EXIT_CODES.failed);
     else if (result?.severity === 'fault' || result?.severity === 'warning')
       setExitCode(EXIT_CODES.notWorking);
-    const ruleNote = remove
-      ? `Removed its rule '${rule}'.`
-      : `Added the rule '${rule}', which admits other hosts too, and ends with the publication.`;
+    const ruleNote = `Removed its rule '${rule}'.`;
     const lines =
       result !== null
         ? [`${result.message}.`, ...(result.fix === null ? [] : [`  -> ${result.fix.text}`])]

@@ -7,10 +7,11 @@ import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
 import { toDnsLabel } from '../../lib/core/domain-name.js';
 import type { Cidr, Ip } from '../../lib/core/ip.js';
-import { cidrsOverlap } from '../../lib/core/ip.js';
+import { cidrsOverlap, toHostCidr } from '../../lib/core/ip.js';
 import type { PeerName } from '../../lib/core/peer-name.js';
 import type { FeatureContext } from '../../workloads/context.js';
 import type { NameService } from '../../workloads/names/name-service.js';
+import { NO_PUBLISHED_PORTS, type PublishedPorts, toRulePorts } from './rules/published-ports.js';
 import type { AllowRuleIdentity } from './rules/rule.js';
 import type { AccessState } from './state.js';
 
@@ -53,9 +54,17 @@ export interface AccessContext
     readonly server: PublicationEnd;
     readonly target: PublicationEnd;
     readonly workloadAddress?: Ip | null;
-    /** The target of the rule that `weave publish` has added. */
+    /** The IPv4 address of the target, whether that is a host or a container. */
+    readonly address: Ip | null;
+    /** Whether the clients need no rule. */
+    readonly admitsClients?: boolean | undefined;
+    /** The target of the rule that an earlier release has added for the publication. */
     readonly ruleTarget?: string | undefined;
   }[];
+  /** Lists the networks whose addresses never belong to a client of a published port. */
+  listNonClients(): readonly Cidr[];
+  /** Lists the names of the services that features/docker has placed, each with one of its hosts. */
+  listPlacedNames(): readonly { readonly name: string; readonly host: PeerName }[];
   /** The approved networks of features/gateway, each with its approved gateways. */
   readonly listLans: () => readonly {
     readonly cidr: Cidr;
@@ -119,6 +128,30 @@ export const listHostEntries = ({ names }: AccessContext): DnsNameEntry[] =>
       entry.type === 'A' &&
       isLiveNameEntry(entry),
   );
+
+/**
+ * Returns the ports that publications open, in both address families.
+ * @param isLocalOnly Whether to leave out other hosts' targets. The tables must, because such a host
+ *   could announce the address of a target here as its own.
+ */
+export function readPublishedPorts(
+  context: AccessContext | null,
+  isLocalOnly: boolean,
+): PublishedPorts {
+  if (context === null) return NO_PUBLISHED_PORTS;
+  const targets = context
+    .listPublications()
+    .filter(({ admitsClients }) => admitsClients)
+    .filter(({ target }) => !isLocalOnly || target.host === context.localPeer)
+    .flatMap(({ address, target }) =>
+      context.hostDeps.ipv6Mapping
+        .withDerived(address === null ? [] : [toHostCidr(address)])
+        .map((each) => ({ address: each.address, ports: toRulePorts(target.ports) })),
+    );
+  return targets.length === 0
+    ? NO_PUBLISHED_PORTS
+    : { targets, nonClients: context.listNonClients() };
+}
 
 export type GrantsContext = AccessContext & {
   readonly enforcement: { readonly ruleNames: RuleNames };

@@ -16,7 +16,13 @@ import { noteChange } from '../../lib/core/io/commit-barrier.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import { truncateText } from '../../lib/core/untrusted-text.js';
 import type { WorkloadRules } from '../../workloads/names/name-service.js';
-import { type AccessContext, type EnforcementContext, hasDns, type RuleNames } from './context.js';
+import {
+  type AccessContext,
+  type EnforcementContext,
+  hasDns,
+  type RuleNames,
+  readPublishedPorts,
+} from './context.js';
 import type { AdminGate } from './guards/admin-gate.js';
 import type { GrantService } from './guards/grant-service.js';
 import { DenialCounter } from './metrics.js';
@@ -79,7 +85,9 @@ export class Enforcement implements WorkloadRules {
 
   constructor(context: EnforcementContext) {
     this.#context = context;
-    this.names = new RuleNameTracker(context);
+    this.names = new RuleNameTracker(context, (purpose) =>
+      readPublishedPorts(this.#network, purpose === 'enforce'),
+    );
   }
 
   /** The reason why this host enforces no allow rules, or null if it enforces them. */
@@ -191,6 +199,12 @@ export class Enforcement implements WorkloadRules {
   async admitWorkload(id: string): Promise<void> {
     if (this.tables === null) return;
     this.tables.handleWorkloadNamed(id, this.#network);
+    await this.commit();
+  }
+
+  /** Resolves once the tables match their current inputs. */
+  async commit(): Promise<void> {
+    if (this.tables === null) return;
     this.rebuild();
     // While the router starts, the plan may itself be waiting for this call to return.
     if (this.#plan?.state.kind !== 'inherited') await this.#settle();

@@ -1,10 +1,18 @@
 /** What publications need from the router and from the other features. */
 
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { type Cidr, type Family, type Ip, ipFamily, isPrivateAddress } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  FAMILIES,
+  type Family,
+  type Ip,
+  ipFamily,
+  isPrivateAddress,
+} from '../../lib/core/ip.js';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
 import type { FeatureContext } from '../../workloads/context.js';
+import { listNonClientNetworks } from './family-plan.js';
 import type { Ports, Publication, PublicationEnd } from './publication.js';
 import type { PublicationsState } from './state.js';
 import type { PortAccess } from './verdict.js';
@@ -18,8 +26,12 @@ export interface PublicationsContext extends FeatureContext<unknown, Publication
   /** The access rules of features/access. */
   readonly portRules: {
     judge(address: Ip, ports: Ports): PortAccess;
-    /** Adds or removes the rule `any TARGET:PORTS`. Returns that text, or null without a change. */
-    change(target: string, ports: Ports, action: 'add' | 'remove'): Promise<string | null>;
+    /** Resolves once this host's tables admit the clients of the current publications. */
+    commit(): Promise<void>;
+    /** Returns whether the rule `any TARGET:PORTS` exists. */
+    has(target: string, ports: Ports): boolean;
+    /** Removes that rule. Returns its text, or null without a change. */
+    remove(target: string, ports: Ports): Promise<string | null>;
   } | null;
 }
 
@@ -27,6 +39,26 @@ export interface PublicationsContext extends FeatureContext<unknown, Publication
 export type MemberContext = PublicationsContext & { readonly authority: PolicyAuthority };
 
 export type ListContext = Pick<MemberContext, 'authority' | 'store' | 'env' | 'names' | 'host'>;
+
+type NetworksContext = Pick<PublicationsContext, 'config' | 'host' | 'hostDeps' | 'listLans'>;
+
+/** Lists the overlay's subnets, and the networks that gateways route into it. */
+export const listInternalNetworks = ({
+  config,
+  host,
+  hostDeps,
+  listLans,
+}: NetworksContext): Cidr[] => [
+  ...host.routes.exposedCidrs(),
+  ...hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]),
+  ...listLans().map(({ cidr }) => cidr),
+];
+
+/** Lists the networks of both families whose addresses never belong to a client. */
+export function listNonClients(context: NetworksContext): Cidr[] {
+  const internal = listInternalNetworks(context);
+  return FAMILIES.flatMap((family) => listNonClientNetworks(family, internal));
+}
 
 /** The name is pasted into commands, so an uncertified nickname will not do. */
 export const nameOf = ({ authority }: ListContext, host: PeerName): string =>

@@ -3,6 +3,7 @@ import { isHostAddressEntry } from '../../dns/host-name-guard.js';
 import type { DnsNameEntry } from '../../dns/name-entry.js';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
 import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.js';
+import type { PeerName } from '../../lib/core/peer-name.js';
 import { isVmId } from '../../workloads/vms/vm-registry.js';
 import type { ListContext, MemberContext } from './context.js';
 import type { Publication, PublicationEnd } from './publication.js';
@@ -30,6 +31,10 @@ export function findWorkloadAddress(context: ListContext, end: PublicationEnd): 
   return addresses.sort()[0] ?? null;
 }
 
+/** Returns the IPv4 overlay address of each host whose name is known. */
+export const mapHostAddresses = ({ names }: ListContext): Map<PeerName, Ip> =>
+  new Map((names?.hosts ?? []).map(({ peer, address }) => [peer, address as Ip]));
+
 export const identifyEnd = ({ host, workload = '' }: PublicationEnd): string =>
   `${host} ${workload}`;
 
@@ -47,11 +52,11 @@ export class EndAddresses {
    * should outlast that. A stopped container's address is forgotten, because another can get it.
    */
   update(publications: readonly Publication[]): void {
-    const { names, mesh, localPeer } = this.#context;
-    const hosts = new Map((names?.hosts ?? []).map(({ peer, address }) => [peer, address]));
+    const { mesh, localPeer } = this.#context;
+    const hosts = mapHostAddresses(this.#context);
     const find = (end: PublicationEnd): Ip | null | undefined => {
       const former = this.#addresses.get(identifyEnd(end));
-      if (end.workload === undefined) return (hosts.get(end.host) as Ip | undefined) ?? former;
+      if (end.workload === undefined) return hosts.get(end.host) ?? former;
       const isReachable = end.host === localPeer || mesh.canReach(end.host);
       return findWorkloadAddress(this.#context, end) ?? (isReachable ? null : former);
     };

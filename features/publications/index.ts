@@ -17,6 +17,8 @@ import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.js';
 import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.js';
 import { VerdictBoard } from './verdict-board.js';
 
+export { listNonClients } from './context.js';
+
 /** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
 export const loadPublications = ({
   authority,

@@ -1,7 +1,7 @@
 /** Parses the two arguments of `weave publish`, and explains why a target cannot be published. */
 import { stripDnsDomain } from '../../lib/core/domain-name.js';
 import { RequestError } from '../../lib/core/errors.js';
-import { type Ip, parseIpOrNull } from '../../lib/core/ip.js';
+import { parseIpOrNull } from '../../lib/core/ip.js';
 import { sh } from '../../lib/core/shell.js';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
 import { findDnsPort, type MemberContext, nameOf } from './context.js';
@@ -60,12 +60,6 @@ export function parseTarget(
   if (hasRange && formatPorts(server.ports) !== formatPorts(ports))
     throw refusal('a range must have the same port numbers at both ends');
   return target;
-}
-
-export function findTargetAddress(target: PublicationEnd, context: MemberContext): Ip | null {
-  if (target.workload !== undefined) return findWorkloadAddress(context, target);
-  const entry = context.names?.hosts.find(({ peer }) => peer === target.host);
-  return entry ? parseIpOrNull(entry.address) : null;
 }
 
 function findContainer(

@@ -7,7 +7,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { sh } from '../../lib/core/shell.js';
 import { isReportedHere, type MemberContext, nameOf } from './context.js';
 import { describeVerdict, formatEnds } from './describe-publications.js';
-import { findTargetAddress, parseServer, parseTarget, refusal } from './parse-ends.js';
+import { parseServer, parseTarget, refusal } from './parse-ends.js';
 import { PUBLICATION_FAILED } from './problems.js';
 import {
   conflicts,
@@ -20,7 +20,7 @@ import {
 } from './publication.js';
 import type { PublicationChannel } from './publication-channel.js';
 import type { PublicationList } from './publication-list.js';
-import { type Finding, mainFindingOf, verdictOf } from './verdict.js';
+import { mainFindingOf, verdictOf } from './verdict.js';
 
 /** How often, and how far apart, the ends are asked while a signed change is on its way to them. */
 const SPREAD = { attempts: 10, intervalMs: 300 };
@@ -69,33 +69,30 @@ export class PublicationCommands {
 
   async #add(server: PublicationEnd, target: PublicationEnd): Promise<PublishReply> {
     const context = this.#context;
-    const requested = this.#withText({ server, target, isDualStack: true });
+    const requested = this.#withText({ server, target, isDualStack: true, admitsClients: true });
     const findFormer = () => this.#publications.list().find((it) => hasSameEnds(it, requested));
     if (!findFormer()?.isDualStack) await this.#assertPortsAreFree(requested);
     const former = findFormer();
     if (former === undefined) this.#assertNoConflict(requested);
-    const address = findTargetAddress(target, context);
-    const needsRule = address && context.portRules?.judge(address, target.ports) === 'closed';
-    const ruleTarget = needsRule
-      ? (target.workload ?? nameOf(context, target.host))
-      : this.#findRuleOwner(target)?.ruleTarget;
-    const publication = this.#withText({ ...requested, ruleTarget });
+    // A rule that is stored for the former entry must still end with it.
+    const ruleTarget = former?.ruleTarget;
+    const publication =
+      ruleTarget && context.portRules?.has(ruleTarget, target.ports)
+        ? this.#withText({ server, target, isDualStack: true, ruleTarget })
+        : requested;
     const isNew = former?.text !== publication.text;
     const isUnsigned = this.#publications.listUnsigned().some(({ text }) => text === former?.text);
     const remove = former && isNew ? [former.text] : [];
     if (isNew || isUnsigned) this.#publications.sign({ add: [publication.text], remove });
-    const rule = needsRule ? await this.#changeRule(publication, 'add') : null;
-    const isOnItsWay = (finding: Finding): boolean =>
-      finding.endsWith('-not-applied') || (rule !== null && finding === 'no-rule');
     const verdict = await repeatWhile(
       async () => (await this.#channel.askTargets([publication]))[0] ?? UNREACHABLE,
-      (result) => isOnItsWay(mainFindingOf(result)),
+      (result) => mainFindingOf(result).endsWith('-not-applied'),
     );
     return {
-      changed: isNew || isUnsigned || rule !== null,
+      changed: isNew || isUnsigned,
       isInForce: !/-(not-applied|unreachable)$/.test(mainFindingOf(verdict)),
       result: describeVerdict(publication, verdict, context, isNew),
-      rule,
+      rule: null,
     };
   }
 
@@ -123,7 +120,7 @@ export class PublicationCommands {
     const texts = active.map(({ text }) => text);
     this.#publications.sign({ remove: texts });
     const owner = active.find((each) => each.ruleTarget && !this.#findRuleOwner(each.target));
-    const rule = owner ? await this.#changeRule(owner, 'remove') : null;
+    const rule = owner ? await this.#removeRule(owner) : null;
     const states = await repeatWhile(
       () => this.#channel.askServers(exact.map(({ publication }) => publication)),
       (results) => results.some((state) => state !== null && state.isApplied !== false),
@@ -142,11 +139,9 @@ export class PublicationCommands {
     return this.#publications.list().find((it) => it.ruleTarget && isSameEnd(it.target, target));
   }
 
-  async #changeRule({ ruleTarget, target }: Publication, action: 'add' | 'remove') {
+  async #removeRule({ ruleTarget, target }: Publication): Promise<string | null> {
     const { portRules } = this.#context;
-    return ruleTarget && portRules
-      ? await portRules.change(ruleTarget, target.ports, action)
-      : null;
+    return ruleTarget && portRules ? await portRules.remove(ruleTarget, target.ports) : null;
   }
 
   #withText(parts: Omit<Publication, 'text'>): Publication {

@@ -13,7 +13,7 @@ import {
 import { firstKeyIdOf } from '../../mesh/members/trust-record.js';
 import { RECORD_UNREADABLE } from '../../mesh/problems.js';
 import { type ListContext, nameOf } from './context.js';
-import { findWorkloadAddress } from './end-addresses.js';
+import { findWorkloadAddress, mapHostAddresses } from './end-addresses.js';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
 import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.js';
 
@@ -50,12 +50,16 @@ export class PublicationList {
     return this.#inForce;
   }
 
-  /** Like `list`, with the current address of each target that is a container. */
+  /** Like `list`, with the current address of each target, which may be a container's. */
   listWithAddresses() {
-    return this.list().map((each) => ({
-      ...each,
-      workloadAddress: findWorkloadAddress(this.#context, each.target),
-    }));
+    const all = this.list();
+    const hosts = all.length === 0 ? null : mapHostAddresses(this.#context);
+    return all.map((each) => {
+      const { host, workload } = each.target;
+      const workloadAddress = findWorkloadAddress(this.#context, each.target);
+      const address = workload === undefined ? (hosts?.get(host) ?? null) : workloadAddress;
+      return { ...each, workloadAddress, address };
+    });
   }
 
   /** Returns the entries that lack a valid signature, whether or not they are still enforced. */

@@ -15,21 +15,18 @@ import {
 import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
 import { getOrInsert } from '../../lib/core/caches.js';
+import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.js';
 import {
-  type Cidr,
-  cidrContains,
-  FAMILIES,
-  type Family,
-  type Ip,
-  ipFamily,
-} from '../../lib/core/ip.js';
-import { findDnsPort, type MemberContext } from './context.js';
+  findDnsPort,
+  listInternalNetworks,
+  listNonClients,
+  type MemberContext,
+} from './context.js';
 import { EndAddresses, identifyEnd } from './end-addresses.js';
 import {
   type CounterKind,
   counterName,
   type FamilyPlan,
-  listNonClientNetworks,
   listServedPorts,
   type Served,
   selectFamily,
@@ -248,7 +245,7 @@ export class PublicationService {
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
       ownAddresses: [...new Set(own.map((cidr) => cidr.address))],
       address,
-      internalNetworks: selectFamily(family, this.#listInternalNetworks()),
+      internalNetworks: selectFamily(family, listInternalNetworks(this.#context)),
       attachedNetworks: selectFamily(
         family,
         links.flatMap((link) => (link === bridge ? [] : link.addresses)),
@@ -283,15 +280,6 @@ export class PublicationService {
     return address && subnets.some((subnet) => cidrContains(subnet, address)) ? address : null;
   }
 
-  #listInternalNetworks(): readonly Cidr[] {
-    const { config, host, hostDeps, listLans } = this.#context;
-    return [
-      ...host.routes.exposedCidrs(),
-      ...hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]),
-      ...listLans().map(({ cidr }) => cidr),
-    ];
-  }
-
   async #handleApplied(plan: Plan, previous: Plan | null): Promise<void> {
     const [before, served] = [listServed(previous), listServed(plan)];
     if (before.length + served.length > 0)
@@ -322,8 +310,7 @@ export class PublicationService {
         clientFamilies: FAMILIES.filter((it) => this.#acceptsClients(state, publication, it)),
       })),
     }));
-    const internal = this.#listInternalNetworks();
-    const nonClients = FAMILIES.flatMap((family) => listNonClientNetworks(family, internal));
+    const nonClients = listNonClients(this.#context);
     const table = targets.length === 0 ? null : { nonClients, targets };
     if (isDeepStrictEqual(table, this.#guardTable)) return;
     this.#guardTable = table;

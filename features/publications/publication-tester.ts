@@ -83,7 +83,7 @@ export class PublicationTester {
     const service = this.#service;
     // This blocks a new proxy, or unblocks the port of one that has exited.
     service.hostListeners.invalidate();
-    await service.commit().catch(() => {});
+    await Promise.all([service.commit().catch(() => {}), this.#context.portRules?.commit()]);
     // A probe that the rules refuse would appear among the denied connections.
     const open = publications.filter((each) => this.#judgeAccess(each) === 'open');
     const others = publications.filter((each) => !open.includes(each));

@@ -29,11 +29,19 @@ export interface Publication {
   readonly target: PublicationEnd;
   /** Whether IPv6 clients are forwarded too. */
   readonly isDualStack?: boolean | undefined;
-  /** The target of the access rule `any TARGET:PORTS`, if that rule ends with the publication. */
+  /** Whether the clients need no access rule. Only the entries of earlier releases lack this. */
+  readonly admitsClients?: boolean | undefined;
+  /** The target of the rule `any TARGET:PORTS`, if an earlier release added one for this entry. */
   readonly ruleTarget?: string | undefined;
 }
 
 export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
+
+/**
+ * The value of `rule=` that stands for `admitsClients`. No rule can have this keyword as its target,
+ * so an earlier release forwards the port, and finds no rule to remove with it.
+ */
+const OWN_ADMISSION = 'any';
 
 const HOLDER = '([\\da-f:]{17} [\\da-f]{32})';
 const NAME = '(\\w[\\w.-]{0,99})';
@@ -72,7 +80,7 @@ export const conflicts = (a: Omit<Publication, 'text'>, b: Publication): boolean
 
 /** Returns the text for a publication, or null if one of its hosts is not a member. */
 export function formatPublication(
-  { server, target, isDualStack, ruleTarget }: Omit<Publication, 'text'>,
+  { server, target, isDualStack, admitsClients, ruleTarget }: Omit<Publication, 'text'>,
   { store }: NetworkMembership,
 ): string | null {
   const [serverKey, targetKey] = [server, target].map(({ host }) => store.acceptedKeyOf(host));
@@ -81,7 +89,7 @@ export function formatPublication(
   const options = [
     isDualStack && 'dual',
     target.workload && `in=${target.workload}`,
-    ruleTarget && `rule=${ruleTarget}`,
+    admitsClients ? `rule=${OWN_ADMISSION}` : ruleTarget && `rule=${ruleTarget}`,
   ].filter(Boolean);
   return [from, hostHolder(targetKey), target.ports.first, ...options].join(' ');
 }
@@ -90,7 +98,7 @@ export function formatPublication(
 export function parseEnds(text: string) {
   const [, serverHolder = '', portsText = '', targetHolder = '', port, ...options] =
     TEXT.exec(text) ?? [];
-  const [dual, workload, ruleTarget] = options;
+  const [dual, workload, rule] = options;
   const ports = parsePorts(portsText);
   const targetPorts = ports && (isRange(ports) ? ports : parsePorts(`${port}`, ports.protocol));
   if (ports === null || targetPorts === null || serverHolder === targetHolder) return null;
@@ -99,7 +107,8 @@ export function parseEnds(text: string) {
     server: { host: nameOf(serverHolder) as PeerName, ports } as PublicationEnd,
     target: { host: nameOf(targetHolder) as PeerName, ports: targetPorts, workload },
     isDualStack: dual !== undefined,
-    ruleTarget,
+    admitsClients: rule === OWN_ADMISSION,
+    ruleTarget: rule === OWN_ADMISSION ? undefined : rule,
     keyIds: [serverHolder, targetHolder].map((holder) => holder.slice(18)),
   };
 }

@@ -61,11 +61,8 @@ export const isWorking = (finding: Finding): boolean =>
 export const isFailure = (finding: Finding): boolean =>
   !isWorking(finding) && !['untested', 'absent', 'no-outside-path', 'narrowed'].includes(finding);
 
-/**
- * What the access rules do with a port's public clients. `narrowed` admits some networks. `denied`
- * has a rule for the port that admits no public client, and `closed` has no rule for the port.
- */
-export type PortAccess = 'open' | 'narrowed' | 'denied' | 'closed';
+/** What the access rules do with a port's public clients. `narrowed` admits only some of them. */
+export type PortAccess = 'open' | 'narrowed' | 'closed';
 
 export interface InsideObservations {
   readonly ports: Ports;
@@ -82,7 +79,7 @@ export interface InsideObservations {
 /** Returns a failure, `narrowed`, or what holds if the outside part succeeds too. */
 export function judgeInside(seen: InsideObservations): Finding {
   const { ports, access, listener, probe, delivered } = seen;
-  if (access === 'closed' || access === 'denied') return 'no-rule';
+  if (access === 'closed') return 'no-rule';
   if (listener === 'rootless-proxy') return listener;
   if (listener === 'docker-proxy' && delivered?.program) return listener;
   if (seen.hasOverflowed) return 'too-many-flows';

@@ -62,7 +62,7 @@ export interface PublishReply {
   readonly isInForce: boolean;
   /** The result of testing the publication, or null after a confirmed removal. */
   readonly result: Problem | null;
-  /** The access rule that was added or removed with the publication, such as `any home:25`. */
+  /** The access rule that was removed with an earlier release's publication, such as `any home:25`. */
   readonly rule: string | null;
 }
 
@@ -105,6 +105,8 @@ export interface AllowRuleChangeReply extends AllowRuleChangeEffect {
   readonly rules: readonly string[];
   /** The command that opens the target, if the change has left it without any client. */
   readonly openCommand: string | null;
+  /** The target's ports that publications keep open to public clients, such as `tcp/25`. */
+  readonly published?: readonly string[];
   /** The ends of the rule that currently match nothing, starting with its source. */
   readonly unmatched: readonly UnmatchedRule[];
 }

@@ -16,6 +16,7 @@ export const rulesContext = (given: Fake<Context> = {}): Context => ({
     hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) },
     workloads: { registry: { isAttached: () => false } },
     lans: { directory: { listOffers: () => new Map(), isGatewayFor: () => false } },
+    listPublications: () => [],
     source: { hasUnparsableRules: false },
     gate: { listClosedHosts: () => [] },
     faults: { listUnenforcingHosts: () => [] },

@@ -1,49 +1,63 @@
-/** Tells `weave publish` what the rules do with a port's clients, and manages the rule that it adds. */
-import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.js';
+/**
+ * Says what the rules do with the clients of a published port. It also ends the rule
+ * `any TARGET:PORTS`, which earlier releases stored for a publication.
+ */
 import type { AllowRuleChangeRequest } from '../../../lib/api/allow-and-route-endpoints.js';
-import { cidrContains, type Ip, isPrivateAddress, parseCidr } from '../../../lib/core/ip.js';
+import type { Ip } from '../../../lib/core/ip.js';
 import type { AccessContext } from '../context.js';
 import type { Enforcement } from '../enforcement.js';
+import type { RuleEvaluator } from '../names/rule-evaluator.js';
+import {
+  excludePorts,
+  hasPublicSource,
+  sharePorts,
+  toRulePorts,
+} from '../rules/published-ports.js';
 import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,
   formatCanonicalRule,
   formatRuleFileLine,
-  parseEndpointCidr,
 } from '../rules/rule.js';
 
 type Ports = ReturnType<AccessContext['listPublications']>[number]['target']['ports'];
+
+/** Whether all public clients may reach all of the ports, some may reach some, or none any. */
+type PortAccess = 'open' | 'narrowed' | 'closed';
 
 interface RuleChanger {
   change(request: AllowRuleChangeRequest): Promise<unknown>;
 }
 
-const toRule = (to: string, { protocol, first, last }: Ports): AllowRule => ({
+/** Returns the rule that opens a target's ports to every source. */
+export const toOpeningRule = (to: string, ports: Ports): AllowRule => ({
   from: ANY_SOURCE_KEYWORD,
   to,
-  ports: { protocol: protocol === 'tcp' ? 'TCP' : 'UDP', first, last },
+  ports: toRulePorts(ports),
 });
 
-/** Returns whether both rules name ports, and share one of them. */
-const sharePorts = ({ ports: a }: AllowRule, { ports: b }: AllowRule): boolean =>
-  a !== null && b !== null && a.protocol === b.protocol && a.first <= b.last && b.first <= a.last;
-
-function hasPublicSource({ from }: AllowRule): boolean {
-  const network = parseEndpointCidr(from);
-  if (network === null) return from === ANY_SOURCE_KEYWORD;
-  const isSpecial = (text: string): boolean => cidrContains(parseCidr(text), network.address);
-  return !isPrivateAddress(network.address) && !NON_PUBLIC_NETWORKS.some(isSpecial);
+export function judgePorts(evaluator: RuleEvaluator, address: Ip, ports: Ports): PortAccess {
+  if (evaluator.deniesAll) return 'closed';
+  const identity = evaluator.identityAt(address);
+  if (evaluator.targetsOf(identity).length === 0) return 'open';
+  const wanted = toRulePorts(ports);
+  const rules = evaluator.rulesOf(identity).filter((rule) => sharePorts(wanted, rule.ports));
+  const open = [
+    ...rules.filter(({ from }) => from === ANY_SOURCE_KEYWORD),
+    ...evaluator.publishedPortsOf(identity).filter((each) => each.address === address),
+  ].flatMap((each) => (sharePorts(wanted, each.ports) ? [each.ports] : []));
+  if (excludePorts(wanted, open).length === 0) return 'open';
+  return open.length > 0 || rules.some(hasPublicSource) ? 'narrowed' : 'closed';
 }
 
-/** Lists the rules that publications have added, and that give way to a user's rule for the port. */
+/** Lists the rules that are stored for publications, and that give way to a user's rule. */
 export function listYieldingRules(rule: AllowRule, context: AccessContext): AllowRule[] {
-  if (rule.from === ANY_SOURCE_KEYWORD) return [];
+  if (rule.from === ANY_SOURCE_KEYWORD || rule.ports === null) return [];
   return context
     .listPublications()
-    .flatMap(({ ruleTarget, target }) =>
-      ruleTarget === rule.to ? toRule(rule.to, target.ports) : [],
-    )
-    .filter((added) => sharePorts(added, rule));
+    .filter(({ ruleTarget }) => ruleTarget === rule.to)
+    .filter(({ target }) => sharePorts(toRulePorts(target.ports), rule.ports))
+    .map(({ target }) => toOpeningRule(rule.to, target.ports));
 }
 
 export class PublishedPortRules {
@@ -57,36 +71,29 @@ export class PublishedPortRules {
     this.#domain = domain;
   }
 
-  /**
-   * Returns `open` if every client may reach all of the ports, and `narrowed` if some may. Otherwise
-   * returns `denied` if a rule names one of the ports, and `closed` if none does.
-   */
-  judge(address: Ip, ports: Ports): 'open' | 'narrowed' | 'denied' | 'closed' {
-    const { names, rules: all } = this.#enforcement;
-    if (all.length === 0) return 'open';
-    const evaluator = names.createEvaluator(all, 'predict');
-    if (evaluator.deniesAll) return 'denied';
-    const targets = evaluator.targetsOf(evaluator.identityAt(address));
-    const rules = all.filter(({ to }) => targets.includes(to));
-    const wanted = toRule('', ports);
-    const relevant = rules.filter((rule) => rule.ports === null || sharePorts(rule, wanted));
-    const opensAll = ({ from, ports: own }: AllowRule): boolean =>
-      from === ANY_SOURCE_KEYWORD &&
-      (own === null || (own.first <= ports.first && ports.last <= own.last));
-    if (rules.length === 0 || relevant.some(opensAll)) return 'open';
-    if (relevant.some(hasPublicSource)) return 'narrowed';
-    return relevant.some((rule) => rule.ports !== null) ? 'denied' : 'closed';
+  judge(address: Ip, ports: Ports): PortAccess {
+    const { names, rules } = this.#enforcement;
+    if (rules.length === 0) return 'open';
+    return judgePorts(names.createEvaluator(rules, 'predict'), address, ports);
   }
 
-  /** Adds or removes `any TARGET:PORTS`. Returns that text, or null if nothing had to change. */
-  async change(target: string, ports: Ports, action: 'add' | 'remove'): Promise<string | null> {
-    const rule = toRule(target, ports);
-    const text = formatCanonicalRule(rule);
-    const exists = this.#enforcement.rules.some((each) => formatCanonicalRule(each) === text);
-    if (exists === (action === 'add')) return null;
-    const line = formatRuleFileLine(rule, this.#domain);
+  /** Resolves once this host's tables admit the clients of the current publications. */
+  commit(): Promise<void> {
+    return this.#enforcement.commit();
+  }
+
+  /** Returns whether the rule `any TARGET:PORTS` exists. */
+  has(target: string, ports: Ports): boolean {
+    const text = formatCanonicalRule(toOpeningRule(target, ports));
+    return this.#enforcement.rules.some((each) => formatCanonicalRule(each) === text);
+  }
+
+  /** Removes `any TARGET:PORTS`. Returns that text, or null if there is no such rule. */
+  async remove(target: string, ports: Ports): Promise<string | null> {
+    if (!this.has(target, ports)) return null;
+    const line = formatRuleFileLine(toOpeningRule(target, ports), this.#domain);
     const [from, to] = line.split(' ') as [string, string];
-    await this.#commands.change({ from, to, action });
+    await this.#commands.change({ from, to, action: 'remove' });
     return line;
   }
 }

@@ -18,12 +18,12 @@ import { listIncomingTcpConnections } from '../rules/incoming-connections.js';
 import {
   type AllowRule,
   type AllowRuleIdentity,
-  ANY_SOURCE_KEYWORD,
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   formatAllowCommand,
   formatAllowRule,
   formatCanonicalRule,
+  formatPortRange,
   formatRuleFile,
   formatRuleFileLine,
   isFlatRule,
@@ -37,10 +37,7 @@ import {
 import { createRuleFault } from '../rules/rule-faults.js';
 import type { RuleChange } from '../rules/rule-source.js';
 import { checkNewRule } from './check-new-rule.js';
-import { listYieldingRules } from './published-port-rules.js';
-
-/** A documentation address (RFC 5737), which stands for any client on the Internet. */
-const PUBLIC_CLIENT = '203.0.113.255' as Ip;
+import { judgePorts, listYieldingRules, toOpeningRule } from './published-port-rules.js';
 
 export class RuleCommands {
   readonly #context: WithDns<CommandContext>;
@@ -107,6 +104,7 @@ export class RuleCommands {
       granted,
       target: rule.to,
       rules: remaining.map(formatAllowRule),
+      published: listPublishedPorts(rule.to, evaluator),
       openCommand:
         !change.isActive && isClosed
           ? formatAllowCommand(toClosingRule(rule.to), known.domain, '--remove')
@@ -261,33 +259,36 @@ export class RuleCommands {
     const thisHost = isNarrowed(self)
       ? [{ name: mesh.topology.self.nickname, isThisHost: true }]
       : [];
-    // A rule for this host also applies to the clients of its published ports.
-    const blockedPublications = (isNarrowed(self) ? this.#context.listPublications() : [])
-      .filter(({ target }) => target.host === localPeer && target.workload === undefined)
-      .flatMap(({ target: { ports } }) => {
-        const { first, last } = ports;
-        const protocol = ports.protocol === 'tcp' ? 'TCP' : 'UDP';
-        const attempt = { from: PUBLIC_CLIENT, protocol, port: first } as const;
-        if (!before.evaluate(self, attempt).isAllowed || after.evaluate(self, attempt).isAllowed)
-          return [];
-        const to = mesh.topology.self.nickname;
-        const command = formatAllowCommand(
-          { from: ANY_SOURCE_KEYWORD, to, ports: { protocol, first, last } },
-          this.#context.names.domain,
-        );
-        return `the clients of the published port ${first}, unless you run '${command}'`;
-      });
+    const closed = this.#listClosedPublications(before, after);
+    const restricted = [...thisHost, ...others, ...closed.map(({ target }) => target)];
     return {
       isSigned: authority.members.isAdmin,
       deniedConnections: [
         ...new Set([
           ...blockedConnections(null, self),
           ...blockedWorkloadConnections,
-          ...blockedPublications,
+          ...closed.map(({ clients }) => clients),
         ]),
       ],
-      restrictedHosts: [...thisHost, ...others],
+      restrictedHosts: [...new Map(restricted.map((each) => [each.name, each])).values()],
     };
+  }
+
+  /** Lists the published ports that a change would close to all of their clients. */
+  #listClosedPublications(before: RuleEvaluator, after: RuleEvaluator) {
+    const { authority, localPeer, names } = this.#context;
+    return this.#context.listPublications().flatMap(({ address, target }) => {
+      const { host, workload, ports } = target;
+      const isClosed = (evaluator: RuleEvaluator): boolean =>
+        address !== null && judgePorts(evaluator, address, ports) === 'closed';
+      if (!isClosed(after) || isClosed(before)) return [];
+      const name = workload ?? authority.nicknameOf(host);
+      const command = formatAllowCommand(toOpeningRule(name, ports), names.domain);
+      return {
+        target: { name, isThisHost: host === localPeer && workload === undefined },
+        clients: `the clients of the published port ${ports.first}, unless you run '${command}'`,
+      };
+    });
   }
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
@@ -295,4 +296,14 @@ export class RuleCommands {
     const restricting = rules.filter((rule) => !isFlatRule(rule));
     return this.#context.enforcement.names.createEvaluator(restricting, 'predict');
   }
+}
+
+/** Lists the ports, such as `tcp/25`, that publications keep open on a rule's target. */
+function listPublishedPorts(target: string, evaluator: RuleEvaluator): string[] {
+  const open = [...new Set(evaluator.published.targets.map(({ address }) => address))]
+    .map((address) => evaluator.identityAt(address))
+    .filter((identity) => evaluator.targetsOf(identity).includes(target))
+    .flatMap((identity) => evaluator.publishedPortsOf(identity))
+    .map(({ ports }) => `${ports.protocol.toLowerCase()}/${formatPortRange(ports)}`);
+  return [...new Set(open)].sort();
 }

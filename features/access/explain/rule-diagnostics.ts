@@ -169,7 +169,7 @@ export class RuleDiagnostics {
     if (isDns && listHostEntries(this.#context).some(({ data }) => data === target))
       return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
     const attempt = { from: source, protocol, port: number };
-    const { rules, allowing, isAllowed } = evaluator.evaluate(
+    const { rules, allowing, isAllowed, isPublished } = evaluator.evaluate(
       evaluator.identityAt(target),
       attempt,
     );
@@ -179,7 +179,11 @@ export class RuleDiagnostics {
       allowing !== undefined
         ? [`allowed by the rule ${formatAllowRule(allowing)}`]
         : isAllowed
-          ? [`${name} has no rules, so it accepts all traffic`]
+          ? [
+              isPublished
+                ? 'allowed, because the port is published'
+                : `${name} has no rules, so it accepts all traffic`,
+            ]
           : rules.length === 0
             ? [`${service} is refused: ${name} accepts nothing; 'weave allow' shows why`]
             : [`${service} is refused: ${name} accepts only`, ...rules.map(formatAllowRule)];

@@ -25,6 +25,7 @@ import {
 import { EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.js';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
+import { hostHolder } from '../../../mesh/members/grants.js';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
 import { isVmId } from '../../../workloads/vms/vm-registry.js';
 import { type GrantsContext, isGuardedNetwork } from '../context.js';
@@ -113,12 +114,16 @@ export class GuardedNames {
     );
   }
 
-  /** Lists the workers that run these names, or the names that they lead to, without a grant. */
+  /**
+   * Lists the workers that run these names, or the names that they lead to, without a grant. A
+   * placed service counts even if it has not started, and a withdrawn grant stays withdrawn.
+   */
   listHolders(names: readonly string[]): { host: PeerName; subject: string }[] {
     // A worker could choose its own grants with CNAMEs.
     const isAdmins = ({ origin }: DnsNameEntry): boolean => this.#members.grants.admins.has(origin);
     const guarded = new Set(this.addresses.map(({ address }) => address));
     const isFree = (address: Ip): boolean => !guarded.has(address) && !this.#isInLan(address);
+    const placed = Map.groupBy(this.#context.listPlacedNames(), ({ name }) => name);
     return [...this.#followAliases(names, isAdmins)].flatMap((subject) => {
       const entries = this.#lookUp(subject).filter((entry) => !this.lacksGrant(entry));
       // An admin can give the name to the address of a worker's workload.
@@ -126,8 +131,10 @@ export class GuardedNames {
         .filter((entry) => isAdmins(entry) && isAddressRecord(entry) && isFree(entry.data as Ip))
         .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry))])
         .filter((entry) => !isStatic(entry));
-      return [...new Set([...entries, ...owners].map(({ origin }) => origin))]
+      const running = [...entries, ...owners].map(({ origin }) => origin);
+      return [...new Set([...running, ...(placed.get(subject) ?? []).map(({ host }) => host)])]
         .filter((host) => this.#members.grants.byWorker.has(host) && !this.#mayRun(host, subject))
+        .filter((host) => !this.#isWithdrawn(host, subject))
         .map((host) => ({ host, subject }));
     });
   }
@@ -156,6 +163,11 @@ export class GuardedNames {
     // A name that an operator added says nothing about the host of its address.
     const isPrivileged = (entry: DnsNameEntry, name: string): boolean =>
       !isStatic(entry) || (sources.has(name) && !this.#isInLan(entry.data as Ip));
+    // A host that loses a grant also loses the addresses that it still has under that name. If the
+    // withdrawal came before the rule, those are the records that have counted until now.
+    const hasLostGrant = (entry: DnsNameEntry, name: string): boolean =>
+      this.#addresses.has(keyOf(this.#toRow(entry, name))) ||
+      (this.#isWithdrawn(entry.origin, name) && !this.lacksGrant(entry));
     // A relay can withhold a host's records, so their absence frees nothing.
     const withheld = this.addresses.filter(
       ({ origin, subject }) =>
@@ -169,10 +181,7 @@ export class GuardedNames {
       ...[...ruleNames].flatMap((name) =>
         this.#lookUp(name)
           .filter((entry) => guardsAddress(entry) && isPrivileged(entry, name))
-          // A host that loses a grant also loses the addresses that it still has under that name.
-          .filter(
-            (entry) => isGranted(entry) || this.#addresses.has(keyOf(this.#toRow(entry, name))),
-          )
+          .filter((entry) => isGranted(entry) || hasLostGrant(entry, name))
           .map((entry) => this.#toRow(entry, name)),
       ),
       ...adminEntries
@@ -233,6 +242,14 @@ export class GuardedNames {
     return (
       grants.mayRun(host, name, this.#context.mesh.admitsLegacyPeers()) ||
       hostNames.nameOf(host) === name
+    );
+  }
+
+  #isWithdrawn(host: PeerName, name: string): boolean {
+    const { store } = this.#members;
+    const key = store.acceptedKeyOf(host);
+    return (
+      key !== null && store.policies.get(`grant ${name} ${hostHolder(key)}`)?.isActive === false
     );
   }
 

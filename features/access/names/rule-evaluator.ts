@@ -26,6 +26,12 @@ import {
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
 import { isVmId } from '../../../workloads/vms/vm-registry.js';
 import {
+  excludeRuledPorts,
+  type PublishedPorts,
+  type PublishedTarget,
+  sharePorts,
+} from '../rules/published-ports.js';
+import {
   type AllowRule,
   type AllowRuleIdentity,
   ANY_SOURCE_KEYWORD,
@@ -115,6 +121,8 @@ export class RuleEvaluator {
   readonly #records = new Map<string, Record<'visible' | 'all', readonly DnsNameEntry[]>>();
   readonly #policy: DnsRecordTrustPolicy;
   readonly #subnetTargets: readonly { readonly target: string; readonly network: Cidr }[];
+  readonly #readPublished: () => PublishedPorts;
+  #published: PublishedPorts | undefined;
   #matchesByName: ReadonlyMap<string, readonly TargetMatch[]> | undefined;
   #matchesByAddress: ReadonlyMap<Ip, readonly TargetMatch[]> | undefined;
   #addressesByTarget: ReadonlyMap<string, readonly Ip[]> | undefined;
@@ -124,7 +132,9 @@ export class RuleEvaluator {
     names: DnsNameLookup,
     ipv6Mapping: Ipv4ToIpv6Mapping,
     policy: DnsRecordTrustPolicy,
+    readPublished: () => PublishedPorts,
   ) {
+    this.#readPublished = readPublished;
     this.#policy = policy;
     this.rules = rules;
     const closed = policy.savedRecordsOf(CLOSED_TARGET.name).length > 0 ? [CLOSED_TARGET.name] : [];
@@ -139,11 +149,23 @@ export class RuleEvaluator {
     );
   }
 
+  /** The ports of all publications that admit their own clients. They are read on first use. */
+  get published(): PublishedPorts {
+    this.#published ??= this.#readPublished();
+    return this.#published;
+  }
+
   /** Returns an evaluator for the same records, with only the rules of some targets. */
   withTargets(isKept: (target: string) => boolean): RuleEvaluator {
     const kept = new Set(this.targets.filter(isKept));
     const rules = this.rules.filter(({ to }) => kept.has(to));
-    return new RuleEvaluator(rules, this.#names, this.#derivedIpv6, this.#policy);
+    return new RuleEvaluator(
+      rules,
+      this.#names,
+      this.#derivedIpv6,
+      this.#policy,
+      () => this.published,
+    );
   }
 
   /** Returns every A and AAAA record that could make an address a rule's target, trusted or not. */
@@ -356,10 +378,25 @@ export class RuleEvaluator {
     return applied.size === 0 ? [] : this.targets.filter((to) => applied.has(to));
   }
 
+  rulesOf(identity: AllowRuleIdentity): AllowRule[] {
+    const targets = this.targetsOf(identity);
+    return this.rules.filter(({ to }) => targets.includes(to));
+  }
+
+  /** Returns the ports that a target accepts from public clients, in addition to its rules. */
+  publishedPortsOf(identity: AllowRuleIdentity): PublishedTarget[] {
+    if (this.deniesAll) return [];
+    const own = this.published.targets.filter(({ address }) =>
+      identity.addresses.includes(address),
+    );
+    return own.length === 0 ? [] : excludeRuledPorts(own, this.rulesOf(identity));
+  }
+
   /**
    * Decides whether the allow rules permit a connection. In the result, `rules` lists all rules
    * that apply to the destination, and `allowing` is the first of them that permits the connection.
-   * A destination without any rules accepts every connection.
+   * If none does, `isPublished` says whether a publication does. A destination without any rules
+   * accepts every connection.
    */
   evaluate(
     destination: AllowRuleIdentity,
@@ -367,14 +404,22 @@ export class RuleEvaluator {
   ) {
     const targets = this.targetsOf(destination);
     const rules = this.rules.filter(({ to }) => targets.includes(to));
-    if (this.deniesAll) return { rules, allowing: undefined, isAllowed: false };
+    if (this.deniesAll) return { rules, allowing: undefined, isPublished: false, isAllowed: false };
     const allowing = rules.find(
       ({ from: source, ports }) =>
         this.has(source, from) &&
         (ports === null ||
           (ports.protocol === protocol && ports.first <= port && port <= ports.last)),
     );
-    return { rules, allowing, isAllowed: targets.length === 0 || allowing !== undefined };
+    const isOpen = targets.length === 0 || allowing !== undefined;
+    const isPublished =
+      !isOpen &&
+      protocol !== 'ICMP' &&
+      this.publishedPortsOf(destination).some(({ ports }) =>
+        sharePorts(ports, { protocol, first: port, last: port }),
+      ) &&
+      !this.published.nonClients.some((network) => cidrContains(network, from));
+    return { rules, allowing, isPublished, isAllowed: isOpen || isPublished };
   }
 
   /**

@@ -32,6 +32,7 @@ import {
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.js';
 import type { EnforcementContext } from '../context.js';
 import { RULE_NAME_KEPT } from '../problems.js';
+import { NO_PUBLISHED_PORTS, type PublishedPorts } from '../rules/published-ports.js';
 import {
   type AllowRule,
   isNamedEndpoint,
@@ -87,6 +88,8 @@ const MAX_WARNINGS = 20;
 const FIRST_SAVED_RANK = OWN_NAME_RANK + 1;
 const UNSAVED_RANK = Number.MAX_SAFE_INTEGER;
 
+type Purpose = 'enforce' | 'predict';
+
 export interface RuleNamesNetwork {
   readonly names: DnsNameLookup & { readonly table: DnsNameTable };
   readonly publishers: PublisherCheck;
@@ -100,6 +103,7 @@ export interface RuleNamesNetwork {
 
 export class RuleNameTracker {
   readonly #context: EnforcementContext;
+  readonly #readPublished: (purpose: Purpose) => PublishedPorts;
   /**
    * Access to the DNS table and the mesh, or null until `connect` is called. Until then, names in
    * rules are resolved only from the DNS records saved on disk.
@@ -115,7 +119,11 @@ export class RuleNameTracker {
   /** The evaluator of the last `update`. */
   #evaluator: RuleEvaluator | null = null;
 
-  constructor(context: EnforcementContext) {
+  constructor(
+    context: EnforcementContext,
+    readPublished: (purpose: Purpose) => PublishedPorts = () => NO_PUBLISHED_PORTS,
+  ) {
+    this.#readPublished = readPublished;
     this.#context = context;
   }
 
@@ -188,9 +196,13 @@ export class RuleNameTracker {
    *   each target's own host applies the rules. The estimate relies on data from untrusted hosts,
    *   so use it only for display.
    */
-  createEvaluator(rules: readonly AllowRule[], purpose: 'enforce' | 'predict'): RuleEvaluator {
+  createEvaluator(rules: readonly AllowRule[], purpose: Purpose): RuleEvaluator {
     const policy = this.#createPolicy();
-    return this.#evaluate(rules, purpose === 'enforce' ? policy : this.#toPrediction(policy));
+    return this.#evaluate(
+      rules,
+      purpose === 'enforce' ? policy : this.#toPrediction(policy),
+      purpose,
+    );
   }
 
   /**
@@ -372,8 +384,15 @@ export class RuleNameTracker {
     ];
   }
 
-  #evaluate(rules: readonly AllowRule[], policy: DnsRecordTrustPolicy): RuleEvaluator {
-    return new RuleEvaluator(rules, this.#names, this.#context.hostDeps.ipv6Mapping, policy);
+  #evaluate(
+    rules: readonly AllowRule[],
+    policy: DnsRecordTrustPolicy,
+    purpose: Purpose = 'enforce',
+  ): RuleEvaluator {
+    const { ipv6Mapping } = this.#context.hostDeps;
+    return new RuleEvaluator(rules, this.#names, ipv6Mapping, policy, () =>
+      this.#readPublished(purpose),
+    );
   }
 
   #createPolicy(): DnsRecordTrustPolicy {

@@ -136,7 +136,7 @@ function parsePorts(text: string, target: string): AllowRule['ports'] {
   );
 }
 
-const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
+export const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
   first === last ? `${first}` : `${first}-${last}`;
 
 /** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */

@@ -116,9 +116,9 @@ export class BlockedFlowHistory {
 function isAllowedNow(flow: PacketFlow, evaluator: RuleEvaluator): boolean {
   const { source: from, destination, protocol, destinationPort: port } = flow;
   const hasPorts = protocol === 'TCP' || protocol === 'UDP' || protocol === 'SCTP';
-  const { allowing } = evaluator.evaluate(
+  const { allowing, isPublished } = evaluator.evaluate(
     { addresses: [destination], labels: [] },
     hasPorts ? { from, protocol, port } : { from, protocol: 'ICMP', port: 0 },
   );
-  return allowing !== undefined;
+  return allowing !== undefined || isPublished;
 }

@@ -47,6 +47,7 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.js';
 import { getOrInsert } from '../../../lib/core/caches.js';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
 import {
   type Cidr,
   FAMILIES,
@@ -57,10 +58,12 @@ import {
 } from '../../../lib/core/ip.js';
 import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.js';
 import { isStaticEntry } from '../names/target-record-trust.js';
+import type { PublishedTarget } from '../rules/published-ports.js';
 import {
   type AllowRule,
   type AllowRuleIdentity,
   ANY_SOURCE_KEYWORD,
+  formatPortRange,
   isNamedEndpoint,
 } from '../rules/rule.js';
 import {
@@ -361,9 +364,28 @@ function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
   });
 }
 
-const filterRules = (targets: readonly string[]): string[] => [
+/** Returns the rules that accept the public clients of a target's published ports. */
+function acceptPublishedPorts(evaluator: RuleEvaluator, identity: AllowRuleIdentity): string[] {
+  const groups = Map.groupBy(
+    evaluator.publishedPortsOf(identity),
+    ({ address, ports }) => `${address} ${ports.protocol}`,
+  );
+  return [...groups.values()].map((group) => {
+    const { address, ports } = group[0] as PublishedTarget;
+    const family = ipFamily(address);
+    const ip = ipKeyword(family);
+    const nonClients = formatUniqueSubnets(
+      evaluator.published.nonClients.filter((network) => ipFamily(network.address) === family),
+    );
+    const ranges = new Set(group.map((each) => formatPortRange(each.ports)));
+    return `${ip} daddr ${address} ${ports.protocol.toLowerCase()} dport { ${[...ranges].join(', ')} } ${ip} saddr != { ${nonClients.join(', ')} } accept`;
+  });
+}
+
+const filterRules = (targets: readonly string[], published: readonly string[]): string[] => [
   'jump always-allow',
   ...targets.map((to) => `jump allow-${shortHash(to)}`),
+  ...published,
   'goto log-drop',
 ];
 
@@ -413,6 +435,7 @@ function hostTable(
   const notFrom = `iifname != "${bridge}"`;
   const notTo = `oifname != "${bridge}"`;
   const targets = hostIdentity === null ? [] : evaluator.targetsOf(hostIdentity);
+  const published = hostIdentity === null ? [] : acceptPublishedPorts(evaluator, hostIdentity);
   const isClosed = hostIdentity === null || targets.length > 0 || evaluator.deniesAll;
   const ownedAddresses = state.hostAddresses;
   const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
@@ -439,7 +462,7 @@ function hostTable(
       ...chains,
       ...betweenLans,
       'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
-      host: { rules: filterRules(targets) },
+      host: { rules: filterRules(targets, published) },
       // A routed LAN and the machines that `weave expose` admits reach this host's overlay
       // addresses without crossing the bridge. Unattached containers may use their host's services.
       'outside-to-host': {
@@ -538,8 +561,9 @@ function portTable(
     if (targets.length === 0) return port.kind === 'foreign' ? 'goto by-address' : 'accept';
     // The rules of one NIC must not open the address of another NIC on the same port.
     const byAddress = port.isShared ? ['jump by-address'] : [];
-    const name = `filter-${shortHash([...targets, ...byAddress].join(' '))}`;
-    filterChains[name] = { rules: [...byAddress, ...filterRules(targets)] };
+    const published = acceptPublishedPorts(evaluator, port);
+    const name = `filter-${shortHash([...targets, ...byAddress, ...published].join(' '))}`;
+    filterChains[name] = { rules: [...byAddress, ...filterRules(targets, published)] };
     return `goto ${name}`;
   };
   const verdicts = known.map((port) => `${toIndexKey(port.index)} : ${verdictOf(port)}`);

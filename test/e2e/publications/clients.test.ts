@@ -187,7 +187,7 @@ e2e('published ports serve every kind of client', [], async (lab, t) => {
   await t.test("a container's name is a target, and its rules apply", async () => {
     await serveUdp(web.netns, [['::', 443]]);
     await changeRule(home, 'nobody web');
-    assert.match(await publish('80', 'web:80'), /^Added the rule 'any web:80'/);
+    assert.match(await publish('80', 'web:80'), /now reaches/);
     await publish('443/udp', 'web:443');
     await assertServed(web, 80, 443);
     await home.weaveOk('publish', '--remove', 'host2:443/udp');

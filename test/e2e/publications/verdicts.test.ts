@@ -1,6 +1,6 @@
 /**
- * Tests that every view of a publication shows the result of its last test, and that the command
- * manages the access rule which a port needs.
+ * Tests that every view of a publication shows the result of its last test, and that a
+ * publication admits its clients unless a rule names its port.
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -99,17 +99,18 @@ e2e('a publication has one verdict, and brings its own rule', [], async (lab, t)
     await remove(82);
   });
 
-  await t.test("the rule comes and goes with the publication, and a user's rule wins", async () => {
+  await t.test('a protected target needs no rule, and a rule for the port wins', async () => {
     new NamespaceSockets(lab, home.netns, [25]);
     const listRules = () => home.weaveOk('allow', '--export');
     await changeRule(home, 'nobody host1');
     const before = await listRules();
-    assert.match((await publish(25)).stdout, /^Added the rule 'any host1:25'/);
+    assert.match((await publish(25)).stdout, /now reaches/);
+    assert.equal(await listRules(), before);
     assert.ok(await reaches(25));
     await home.weaveOk('publish', 'host2:2525', 'host1:25');
     await remove(25);
-    assert.ok(await reaches(2525), 'a second publication shares the rule');
-    assert.match(await remove(2525), /^Removed its rule/);
+    assert.ok(await reaches(2525), 'a second publication keeps the port open');
+    await remove(2525);
     assert.equal(await listRules(), before);
 
     await publish(25);

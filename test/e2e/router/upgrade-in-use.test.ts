@@ -122,7 +122,7 @@ for (const [title, order] of Object.entries(ORDERS)) {
       ip addr add 192.168.1.2/24 dev lan; ip -n nas addr add 192.168.1.9/24 dev eth0
       ip -n nas link set eth0 up; ip netns exec nas ${serve(445)}
       ip netns add vault; weave attach --name vault vault; ip netns exec vault ${serve(8200)}
-      ${serve(25)} ${serve(8096)}
+      ${serve(25)} ${serve(26)} ${serve(8096)}
       weave allow web vault:8200; weave allow --yes host2 host1:8096
       weave route add 192.168.1.0/24; weave publish host2:25 host1:25`);
     await server.ok(serve(22));
@@ -159,6 +159,10 @@ for (const [title, order] of Object.entries(ORDERS)) {
         assert.doesNotMatch(output, /weave-[\w-]{54}/);
         await Promise.all(clients.map((client) => client.waitForReply()));
         await host.ok(`rm ${RESTARTING}`);
+        if (host !== home) continue;
+        // The server may still run the previous release, and must forward a new publication too.
+        await home.ok('weave publish host2:26 host1:26');
+        clients.push(await Client.repeat(later, 'new-publication', echo('192.0.2.2:26')));
       }
       await waitFor('weave doctor to find no faults', SOON_MS, async () => {
         const problems = await Promise.all(hosts.map(problemsOn));

@@ -220,20 +220,32 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
     }
   });
 
-  await t.test('obeys access rules, and adds the missing one', async () => {
-    assert.match(await home.ok('! weave allow nobody host2 2>&1'), /'weave allow any host2:25'/);
-    await home.ok('weave allow --yes nobody host2');
+  await t.test('stays open under a later rule, which opens nothing else', async () => {
+    const overlayAddress = Member.of(labHosts.home).ipv4;
+    const neighbour = new NamespaceSockets(lab, labHosts.worker.netns);
+    assert.match(
+      await home.ok(`weave allow host3 host2:${PORTS.other}`),
+      /stay open to public clients: tcp\/25, /,
+    );
+    assert.ok(await visitor.reaches(PUBLIC, PORTS.published));
+    await waitUntilServed();
+    assert.ok(await neighbour.reaches(overlayAddress, PORTS.other));
+    assert.equal(await neighbour.reaches(overlayAddress, PORTS.published), false, SAFETY_VIOLATION);
+  });
+
+  await t.test('obeys a rule for its port, which asks first', async () => {
+    assert.match(await home.ok('! weave allow host3 host2:25 2>&1'), /'weave allow any host2:25'/);
+    await home.ok('weave allow --yes host3 host2:25');
     assert.equal(await visitor.reaches(PUBLIC, PORTS.published), false, SAFETY_VIOLATION);
     assert.match(await home.ok('! weave trace any host1 25'), /'weave allow any host2:25'/);
-    for (const words of ['host1:25 host2:25', 'host1:25/udp host2:25'])
-      assert.match(await publish(words), /^Added the rule 'any host2:25.*\nexit 0/s);
+    await home.ok('weave allow --yes --remove host3 host2:25');
     await waitUntilServed();
   });
 
   await t.test('a removal ends the connections', async () => {
     const socket = visitor.connect(PUBLIC, PORTS.published).resume();
     await waitFor('the connection', SOON_MS, () => !socket.connecting);
-    assert.match(await publish('--remove host1:25'), /its rule.*no longer published.\nexit 0/s);
+    assert.match(await publish('--remove host1:25'), /no longer published.\nexit 0/s);
     socket.write('more');
     await waitFor('the reset', SOON_MS, () => socket.destroyed);
     assert.equal(socket.bytesRead, 0, SAFETY_VIOLATION);

@@ -55,6 +55,7 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
       },
     },
     listLans: () => lans,
+    listPlacedNames: () => [],
     docker: {
       directory: {
         claims: NETWORKS,

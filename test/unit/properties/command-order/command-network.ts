@@ -1,0 +1,293 @@
+/**
+ * An admin's real commands and diagnostics, in a network that has no kernel and no sockets.
+ *
+ *   home, the admin: db      server: web      cabin: app, and the gateway to the LAN of nas
+ */
+import type { CommandContext as CliContext } from '../../../../cli/command-interface.js';
+import { arrangeGrants } from '../../../../cli/compose-grants.js';
+import type { ComposeProject } from '../../../../cli/io/compose-project.js';
+import { HostNameGuard } from '../../../../dns/host-name-guard.js';
+import { DnsNameTable } from '../../../../dns/name-table.js';
+import type { AddressGuardTable } from '../../../../fastdp/address-guard.js';
+import { PublishedPortRules } from '../../../../features/access/commands/published-port-rules.js';
+import { RuleCommands } from '../../../../features/access/commands/rule-commands.js';
+import type { WithDns } from '../../../../features/access/context.js';
+import { Enforcement } from '../../../../features/access/enforcement.js';
+import type { CommandContext } from '../../../../features/access/explain/known-targets.js';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
+import { AdminGate } from '../../../../features/access/guards/admin-gate.js';
+import { GrantService } from '../../../../features/access/guards/grant-service.js';
+import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.js';
+import { formatAllowRule } from '../../../../features/access/rules/rule.js';
+import { RuleSource } from '../../../../features/access/rules/rule-source.js';
+import { listPlacedNames } from '../../../../features/docker/placements/index.js';
+import { PlacementBook } from '../../../../features/docker/placements/placement-book.js';
+import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
+import { listNonClients, type MemberContext } from '../../../../features/publications/context.js';
+import { PublicationCommands } from '../../../../features/publications/publication-commands.js';
+import { PublicationList } from '../../../../features/publications/publication-list.js';
+import { verdictOf } from '../../../../features/publications/verdict.js';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import {
+  EXTERNAL_ADDRESS_ID,
+  HOST_DNS_PSEUDO_CONTAINER_ID,
+} from '../../../../lib/core/containers.js';
+import { cidrContains, type Ip, parseCidr } from '../../../../lib/core/ip.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+import { fake, testContext } from '../../../support/context.js';
+import { hostKeyOf } from '../../../support/members.js';
+import { authorityOf } from '../../../support/policy-authority.js';
+import { createMember } from '../order/trust-consumers.js';
+
+const HOSTS = { home: 1, server: 2, cabin: 3 } as Record<'home' | 'server' | 'cabin', PeerName>;
+const DOMAIN = 'weave.local.';
+const SUBNET = parseCidr('10.32.0.1/12');
+const LAN = '192.168.1.0/24';
+
+/** The address and the host of each name. The service `api.shop` runs only where it is placed. */
+export const MACHINES: Record<string, readonly [string, PeerName]> = {
+  home: ['10.32.0.1', HOSTS.home],
+  server: ['10.32.0.2', HOSTS.server],
+  cabin: ['10.32.0.3', HOSTS.cabin],
+  db: ['10.32.1.1', HOSTS.home],
+  web: ['10.32.1.2', HOSTS.server],
+  app: ['10.32.1.3', HOSTS.cabin],
+  'api.shop': ['10.32.1.4', HOSTS.server],
+  nas: ['192.168.1.9', HOSTS.cabin],
+};
+
+const addressOf = (name: string): Ip => (MACHINES[name]?.[0] ?? name) as Ip;
+const nicknameOf = (peer: PeerName): string => Object.keys(HOSTS)[peer - 1] as string;
+
+function foundNetwork(): ReturnType<NetworkMembership['state']> {
+  const members = createMember(HOSTS.home);
+  for (const [label, name] of Object.entries(HOSTS)) {
+    const isAdmin = name === HOSTS.home;
+    members.admit(
+      { name, publicKey: hostKeyOf(name).publicKey },
+      { isAdmin, tokenId: null, label },
+    );
+  }
+  return members.state();
+}
+const FOUNDED = foundNetwork();
+
+export class CommandNetwork {
+  readonly members = createMember(HOSTS.home, FOUNDED);
+  readonly publications: PublicationList;
+  readonly enforcement: Enforcement;
+  readonly #table = new DnsNameTable(
+    HOSTS.home,
+    new HostNameGuard(DOMAIN, () => this.members.hostNames),
+  );
+  readonly #approvals: RouteApprovals;
+  readonly #placements: PlacementBook;
+  readonly #grants: GrantService;
+  readonly #source: RuleSource;
+  readonly #ruleCommands: RuleCommands;
+  readonly #portRules: PublishedPortRules;
+  readonly #publicationCommands: PublicationCommands;
+  readonly #diagnostics: RuleDiagnostics;
+  #guard: AddressGuardTable | null = null;
+
+  constructor() {
+    const authority = { ...authorityOf(this.members), nicknameOf };
+    const hosts = Object.entries(HOSTS).map(([name, peer]) => ({ peer, address: addressOf(name) }));
+    const base = testContext({
+      authority,
+      members: this.members,
+      // Without DNS in its options, the admin only predicts the rules, and installs no tables.
+      config: { dns: null, ipam: null },
+      names: {
+        table: this.#table,
+        domain: DOMAIN,
+        hosts,
+        server: { restrictForwarding() {}, listening: { addresses: [] } },
+      },
+      host: {
+        exposedCidrs: () => [SUBNET],
+        routes: { exposedCidrs: () => [SUBNET], overlayNetworkOf: () => null },
+        attachments: async () => [],
+      },
+      hostDeps: {
+        ipv6Mapping: new Ipv4ToIpv6Mapping(null),
+        netns: { host: { path: '/dev/null/none' } },
+      },
+      mesh: {
+        topology: { self: { name: HOSTS.home, nickname: 'home' } },
+        records: { subscribe() {}, publish() {} },
+        endpoints: { own: [], of: () => [] },
+        listPeers: () => hosts.map(({ peer }) => ({ nickname: nicknameOf(peer) })),
+        admitsLegacyPeers: () => false,
+        canReach: () => true,
+        isRemoved: () => false,
+      },
+      containers: { list: () => [] },
+      workloads: { registry: { isAttached: () => false }, subscribe() {} },
+      workloadStore: { subscribe() {} },
+    });
+    const approvals = new RouteApprovals(base, authority);
+    const listLans = () => approvals.listLans();
+    this.#approvals = approvals;
+    this.publications = new PublicationList({ ...base, authority });
+    const enforcement = new Enforcement(base);
+    this.enforcement = enforcement;
+    this.#source = new RuleSource(base, authority, () => enforcement.applySavedRules());
+    const access = fake<WithDns<CommandContext>>({
+      ...base,
+      ...{ authority, enforcement, listLans, docker: null, source: this.#source },
+      names: base.names ?? {},
+      sleeve: {
+        setAddressGuard: (guard) => {
+          this.#guard = guard;
+        },
+      },
+      faults: { update() {}, listUnenforcingHosts: () => [], isKubernetesNode: () => false },
+      lans: {
+        directory: {
+          listOffers: () => new Map([[HOSTS.cabin, [LAN]]]),
+          isGatewayFor: (host, address) => approvals.coversAddress(host, address),
+        },
+      },
+      listPublications: () => this.publications.listWithAddresses(),
+      listNonClients: () => listNonClients({ ...base, listLans }),
+      listPlacedNames: () => listPlacedNames(this.members),
+    });
+    this.#grants = new GrantService(access, authority);
+    const parts = { ...access, grants: this.#grants, gate: new AdminGate(access) };
+    const publishers = createPublisherCheck(access, authority);
+    const { names, mesh } = access;
+    enforcement.names.connect({
+      names,
+      publishers,
+      records: mesh.records,
+      nicknameOf,
+      onChange() {},
+    });
+    enforcement.connect(access, parts);
+    this.#ruleCommands = new RuleCommands(parts);
+    this.#diagnostics = new RuleDiagnostics(parts);
+    this.#portRules = new PublishedPortRules(enforcement, this.#ruleCommands, DOMAIN);
+    this.#publicationCommands = new PublicationCommands(
+      fake<MemberContext>({ ...base, authority, portRules: this.#portRules }),
+      this.publications,
+      fake({
+        askServers: async () => [{ isApplied: false, usedPort: null }],
+        askTargets: async () => [verdictOf('connected')],
+      }),
+    );
+    const saved = { loaded: { placements: [] }, registerProvider() {} };
+    this.#placements = new PlacementBook(fake({ ...base, saved }));
+    for (const name of Object.keys(MACHINES)) if (name !== 'api.shop') this.#start(name);
+  }
+
+  /** Runs the words of a `weave` command. `compose HOST` places `api.shop` on that host. */
+  async run(line: string): Promise<void> {
+    const isRemoval = line.includes(' --remove');
+    const action = isRemoval ? 'remove' : 'add';
+    const [command, from = '', to = ''] = line.replace(' --remove', '').split(' ');
+    try {
+      if (command === 'allow') await this.#ruleCommands.change({ from, to, action });
+      else if (command === 'publish') await this.#publicationCommands.change({ from, to, action });
+      else if (command === 'grant') this.#grants.change(from, [to], !isRemoval);
+      else if (command === 'route') this.#approvals[isRemoval ? 'revoke' : 'approve'](from, to);
+      else if (isRemoval) this.#placements.sign('shop', []);
+      else await this.#place(from);
+    } finally {
+      this.reconcile();
+    }
+  }
+
+  /** Does what the reconciler does after a change, apart from the tables. */
+  reconcile(): void {
+    this.#source.check();
+    this.#grants.update();
+    const host = { label: 'home', addresses: [SUBNET.address] };
+    const holders = { host, workloads: [], vms: [], isDetached: () => false };
+    this.enforcement.names.update(this.enforcement.rules, holders);
+    this.#grants.release(this.#grants.listReleasable());
+  }
+
+  /** Returns what `weave trace` says. The source may also be an address. */
+  allows(from: string, to: string, port: number): boolean | null {
+    const reply = this.#diagnostics.explain(addressOf(from), addressOf(to), `${port}`);
+    return reply === null || reply.allowed;
+  }
+
+  /** Returns what the test of each publication says about its rules, by the server's port. */
+  judgePublications(): Record<number, string> {
+    return Object.fromEntries(
+      this.publications
+        .listWithAddresses()
+        .map(({ server, target, address }) => [
+          server.ports.first,
+          address === null ? 'no address' : this.#portRules.judge(address, target.ports),
+        ]),
+    );
+  }
+
+  /** Starts the placed service, and returns what users see. */
+  observe() {
+    const isPlaced = listPlacedNames(this.members).length > 0;
+    if (isPlaced) this.#start('api.shop');
+    const running = Object.entries(MACHINES).filter(([name]) => isPlaced || name !== 'api.shop');
+    const gateways = this.#approvals.listLans().flatMap((lan) => lan.gateways);
+    const targets = ['home', 'db', 'app', ...(gateways.includes(HOSTS.cabin) ? ['nas'] : [])];
+    return {
+      gateways: gateways.sort(),
+      names: running.flatMap(([name]) =>
+        [...this.#table.lookUp(`${name}.${DOMAIN}`)].length > 0 ? name : [],
+      ),
+      droppedSources: running.flatMap(([name, [address, host]]) =>
+        host !== HOSTS.home &&
+        this.#guard?.groups.some(
+          ({ cidrs, workers }) =>
+            !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address as Ip)),
+        )
+          ? name
+          : [],
+      ),
+      connections: ['web', 'cabin', 'home', ...(isPlaced ? ['api.shop'] : [])].flatMap((from) =>
+        targets.flatMap((to) =>
+          [80, 443].map((port) => `${from} -> ${to}:${port} ${this.allows(from, to, port)}`),
+        ),
+      ),
+      publications: this.judgePublications(),
+    };
+  }
+
+  async #place(host: string): Promise<void> {
+    this.#placements.sign('shop', [{ host, services: ['api'] }]);
+    const project = fake<ComposeProject>({ name: 'shop', networks: {}, services: { api: {} } });
+    const hosts = [...this.members.grants.byWorker].map(([peer, grants]) => ({
+      ...{ peer: nicknameOf(peer), nickname: nicknameOf(peer), grants },
+      role: 'worker' as const,
+    }));
+    const report = fake<RouterStatusReport>({
+      members: { role: 'admin', hosts },
+      rules: { rules: this.enforcement.allRules.map(formatAllowRule) },
+    });
+    const call = async (_: unknown, request: unknown) => {
+      const { subjects } = request as { subjects: string[] };
+      return this.#grants.change(host, subjects, true) as never;
+    };
+    await arrangeGrants(
+      project,
+      [],
+      new Map([[host, ['api']]]),
+      report,
+      fake<CliContext>({ router: { call } }),
+    );
+  }
+
+  #start(name: string): void {
+    const [data, origin] = MACHINES[name] as [string, PeerName];
+    const containerId =
+      name in HOSTS ? HOST_DNS_PSEUDO_CONTAINER_ID : name === 'nas' ? EXTERNAL_ADDRESS_ID : name;
+    const entry = { hostname: `${name}.${DOMAIN}`, type: 'A', data, origin, containerId } as const;
+    this.#table.merge([{ ...entry, version: 1, tombstone: 0 }]);
+    this.reconcile();
+  }
+}
