@@ -6,13 +6,13 @@ import {
   isNameRefused,
   isTrusted,
   needsGrants,
+  recordEarlierWithdrawals,
   recordWithdrawal,
 } from './expected-grants.js';
 import {
   expectPublication,
   listOverlayEndpoints,
   listPublishedTargets,
-  listRulesFor,
   type OverlayEndpoint,
 } from './expected-traffic.js';
 import {
@@ -76,7 +76,7 @@ const qualify = (end: string): string =>
 
 /** Adds a rule, and grants each name that no rule had to the workers whose claim was accepted. */
 function addRule(model: Model, admin: Host, rule: Rule): Partial<RuleSet> {
-  const { rules, grants } = admin.ruleSet;
+  const { rules, grants, withdrawnGrants = [] } = admin.ruleSet;
   const newNames = namesIn([rule]).filter((name) => !namesIn(rules).includes(name));
   const added = reachableFrom(model, admin)
     .filter(needsGrants)
@@ -84,15 +84,11 @@ function addRule(model: Model, admin: Host, rule: Rule): Partial<RuleSet> {
       listRunningNames(model, host)
         .filter((name) => newNames.includes(name) && !isGranted(host, name, admin))
         .filter((name) => !isNameRefused(model, host, name, admin))
+        .filter((name) => !withdrawnGrants.some((it) => it.host === host.id && it.name === name))
         .map((name) => ({ host: host.id, name })),
     );
-  // The operator's own rule for a port takes the place of a publication's.
-  const kept = rules.filter(
-    ({ publicPort, to, protocol }) =>
-      publicPort === undefined || to !== rule.to || protocol !== rule.protocol,
-  );
-  const isKnown = kept.some((other) => formatRule(other) === formatRule(rule));
-  return { rules: isKnown ? kept : [...kept, rule], grants: [...grants, ...added] };
+  const isKnown = rules.some((other) => formatRule(other) === formatRule(rule));
+  return { rules: isKnown ? rules : [...rules, rule], grants: [...grants, ...added] };
 }
 
 const targetNameOf = (model: Model, { host, name }: Publication): string =>
@@ -118,9 +114,13 @@ export const RULES = {
           protocolsOf(from, to).map((protocol) => {
             const rule = { from, to, protocol };
             const args = formatRule({ ...rule, from: qualify(from), to: qualify(to) });
-            return decide(model, admin, formatRule(rule), `weave allow --yes ${args}`, () =>
+            const step = decide(model, admin, formatRule(rule), `weave allow --yes ${args}`, () =>
               addRule(model, admin, rule),
             );
+            return {
+              ...step,
+              apply: () => recordEarlierWithdrawals(model, admin, () => step.apply?.()),
+            };
           }),
         ),
       );
@@ -177,6 +177,7 @@ export const GRANTS: Record<string, Operation> = {
           const command = `weave grant --remove ${host.name} ${grant.name}`;
           const step = decide(model, admin, `${grant.name} from ${host.id}`, command, () => ({
             grants: admin.ruleSet.grants.filter((other) => other !== grant),
+            withdrawnGrants: [...(admin.ruleSet.withdrawnGrants ?? []), grant],
           }));
           return {
             ...step,
@@ -241,16 +242,7 @@ function publish(
     host: target.host.id,
     name: target.kind === 'host' ? null : to,
   };
-  const { rules, publications } = admin.ruleSet;
-  const protecting = listRulesFor(admin, target);
-  const isDecided = protecting.some(
-    (rule) => rule.protocol === protocol || (rule.from === 'any' && rule.protocol === null),
-  );
-  const opening = { from: 'any', to, protocol, publicPort: publication.port };
-  const change = {
-    publications: [...publications, publication],
-    rules: protecting.length === 0 || isDecided ? rules : [...rules, opening],
-  };
+  const change = { publications: [...admin.ruleSet.publications, publication] };
   const hosts = model.hosts.map((host) => ({ ...host, ruleSet: { ...admin.ruleSet, ...change } }));
   const works = expectPublication({ ...model, hosts }, publication).result === 'open';
   const ends = `${server.name}:${formatPublicPort(publication)} ${to}:${SERVICE_PORTS[protocol].split('/')[0]}`;

@@ -1,6 +1,7 @@
 /** Derives from the model which names a worker may run. See "Grants" in docs/access.md. */
 import {
   type Host,
+  hostById,
   isAdmin,
   listRunningNames,
   type Model,
@@ -54,6 +55,22 @@ export function recordWithdrawal(model: Model, host: Host, admin: Host, change: 
       .filter((name) => accepted.includes(name) && lacksGrant(model, host, name, admin))
       .flatMap((name) => members(model).map(({ id }) => ({ name, judge: id })));
     workload.withdrawn = [...(workload.withdrawn ?? []), ...added];
+  }
+}
+
+/** Runs the addition of a rule, which cuts off the workloads whose grants were withdrawn before. */
+export function recordEarlierWithdrawals(model: Model, admin: Host, addRule: () => void): void {
+  const accepted = (admin.ruleSet.withdrawnGrants ?? [])
+    .map(({ host, name }) => ({ host: hostById(model, host), name }))
+    .filter(({ host, name }) => !lacksGrant(model, host, name, admin));
+  addRule();
+  for (const { host, name } of accepted) {
+    if (!lacksGrant(model, host, name, admin)) continue;
+    const added = members(model).map(({ id }) => ({ name, judge: id }));
+    for (const workload of workloadsOn(model, host)) {
+      if (workload.kind === 'namespace' && workload.names.includes(name))
+        workload.withdrawn = [...(workload.withdrawn ?? []), ...added];
+    }
   }
 }
 

@@ -383,14 +383,15 @@ export function expectPublishedTarget(
 ): Expectation {
   const server = hostById(model, publication.server);
   const rules = listRulesFor(target.host, target);
-  const isAdmitted = rules.some(
-    (rule) => rule.from === 'any' && covers(rule, publication.protocol),
-  );
+  // Only a rule for the port itself keeps the clients out.
+  const isAdmitted =
+    rules.every(({ protocol }) => protocol !== publication.protocol) ||
+    rules.some((rule) => rule.from === 'any' && covers(rule, publication.protocol));
   return all(
     [server, target.host].every((host) => hasPublication(host, publication))
       ? OPEN
       : blocked('the port is not published'),
-    rules.length === 0 || isAdmitted ? OPEN : blocked('no rule admits its clients'),
+    isAdmitted ? OPEN : blocked('no rule admits its clients'),
     isCutOff(model, target) ? broken('a bridge port is down') : OPEN,
     expectLink(model, server, target.host),
     expectGrants(model, target, server),

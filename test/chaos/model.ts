@@ -25,8 +25,6 @@ export interface Rule {
   readonly to: string;
   /** The protocol of the one service port that the rule allows, or null for all traffic. */
   readonly protocol: Protocol | null;
-  /** The public port of the publication that added the rule, which ends with it. */
-  readonly publicPort?: number;
 }
 
 /** A name that `weave grant` lets a worker run. */
@@ -51,6 +49,8 @@ export interface RuleSet {
   readonly version: number;
   readonly rules: readonly Rule[];
   readonly grants: readonly Grant[];
+  /** The grants that were withdrawn since the last password rotation, which no rule gives back. */
+  readonly withdrawnGrants?: readonly Grant[];
   readonly publications: readonly Publication[];
 }
 
@@ -248,16 +248,10 @@ export function keepClosed(before: readonly Rule[], after: readonly Rule[]): Rul
 export const listPublicationsOf = ({ publications }: RuleSet, { id }: Host): Publication[] =>
   publications.filter(({ server, host }) => server === id || host === id);
 
-/** Removes publications, and the rules that they added. */
-export function withoutPublications(ruleSet: RuleSet, ended: readonly Publication[]): RuleSet {
-  const remains = (port?: number): boolean => ended.every((each) => each.port !== port);
-  const rules = ruleSet.rules.filter(({ publicPort }) => remains(publicPort));
-  return {
-    ...ruleSet,
-    rules: keepClosed(ruleSet.rules, rules),
-    publications: ruleSet.publications.filter(({ port }) => remains(port)),
-  };
-}
+export const withoutPublications = (ruleSet: RuleSet, ended: readonly Publication[]): RuleSet => ({
+  ...ruleSet,
+  publications: ruleSet.publications.filter(({ port }) => ended.every((it) => it.port !== port)),
+});
 
 const hasPair = (pairs: Model['cuts'], a: Host, b: Host): boolean =>
   pairs.some((pair) => pair.includes(a.id) && pair.includes(b.id));

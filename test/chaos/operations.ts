@@ -117,6 +117,16 @@ function endMembership(model: Model, host: Host, isReplaced = false): void {
   for (const other of model.hosts) if (other.exit === host.id) other.exit = 'gone';
   if (host.id === FOUNDER) model.hasFounderToken = false;
   if (!isReplaced) dropRecordsOf(model, host);
+  forgetWithdrawnGrants(model, host);
+}
+
+/** Forgets the withdrawn grants of one host, which names its key, or those of all hosts. */
+function forgetWithdrawnGrants(model: Model, only?: Host): void {
+  for (const other of model.hosts) {
+    const { withdrawnGrants = [] } = other.ruleSet;
+    const kept = only === undefined ? [] : withdrawnGrants.filter(({ host }) => host !== only.id);
+    other.ruleSet = { ...other.ruleSet, withdrawnGrants: kept };
+  }
 }
 
 /** Ends a host's grants and publications. */
@@ -135,6 +145,7 @@ function erase(model: Model, host: Host, isReplaced = false): void {
 }
 
 function rotatePassword(model: Model, admin: Host): void {
+  forgetWithdrawnGrants(model);
   for (const token of model.tokens) token.isValid = false;
   model.hasFounderToken = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {

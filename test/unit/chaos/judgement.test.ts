@@ -68,9 +68,12 @@ test('a published port that a rule closes, or whose host is down, must be report
   const publish = 'publish tcp of host2 on host1 by host1';
   assert.deepEqual(judge(expectAfter(publish), 'publication-failed'), ['status-false-alarm']);
   assert.deepEqual(judge(expectAfter(publish, 'stop host2')), ['status-false-ok']);
-  const close = 'allow nobody host2-0 by host1';
-  assert.deepEqual(judge(expectAfter(publish, close)), ['status-false-ok']);
-  assert.deepEqual(judge(expectAfter(close, publish)), []);
+  const protect = 'allow nobody host2-0 by host1';
+  const close = 'allow host1 host2-0:80 by host1';
+  for (const order of [(rule: string) => [publish, rule], (rule: string) => [rule, publish]]) {
+    assert.deepEqual(judge(expectAfter(...order(close))), ['status-false-ok']);
+    assert.deepEqual(judge(expectAfter(...order(protect))), []);
+  }
 });
 
 test('a former admin lacks the grant for a name in a rule, unless it ran that name at the hand-over', () => {
