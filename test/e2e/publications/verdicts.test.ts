@@ -21,7 +21,7 @@ import { holdFor, waitFor } from '../../support/wait.js';
 const SOON_MS = 30_000;
 const NOT_WORKING = 6;
 
-e2e('a publication has one verdict, and brings its own rule', [], async (lab, t) => {
+e2e('a publication has one verdict, and admits its own clients', [], async (lab, t) => {
   const { home, server, client } = await createPublishedHome(lab);
   const visitor = new NamespaceSockets(lab, client);
   const reaches = (port: number) => visitor.reaches(SERVER_ADDRESSES[4], port, 1500);
