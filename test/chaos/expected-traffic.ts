@@ -118,7 +118,7 @@ function expectGate(model: Model, from: OverlayEndpoint | Printer, to: Host): Ex
 }
 
 /** Returns the rules that protect a target, among those that the host `enforcer` knows. */
-export function listRulesFor(enforcer: Host, to: OverlayEndpoint | Printer): Rule[] {
+function listRulesFor(enforcer: Host, to: OverlayEndpoint | Printer): Rule[] {
   const targets =
     to.kind === 'printer'
       ? [subnetOf(to.lan)]
