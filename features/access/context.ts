@@ -63,7 +63,7 @@ export interface AccessContext
   }[];
   /** Lists the networks whose addresses never belong to a client of a published port. */
   listNonClients(): readonly Cidr[];
-  /** Lists the names of the services that features/docker has placed, each with one of its hosts. */
+  /** Lists the name of each placed service of features/docker, once for each of its hosts. */
   listPlacedNames(): readonly { readonly name: string; readonly host: PeerName }[];
   /** The approved networks of features/gateway, each with its approved gateways. */
   readonly listLans: () => readonly {
