@@ -1,5 +1,7 @@
 /** Collects DNS server metrics: queries by type and response code, and drops. */
 
+import type { DropReasonAt } from '../lib/core/drop-causes.js';
+
 /**
  * Query types that have their own counter. All other types share one counter, so that clients
  * cannot create 65,536 metric series.
@@ -33,7 +35,7 @@ export class DnsCounters {
     flood: 0,
     'too-large': 0,
     fault: 0,
-  };
+  } satisfies Record<DropReasonAt<'dns'>, number>;
   readonly #upstreamFailures = {
     timeout: 0,
     unreachable: 0,

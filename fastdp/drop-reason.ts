@@ -3,6 +3,13 @@
  * and each reason has its own counter. Metrics and reports use the kebab-case names, which must not
  * change.
  */
+import type { DropReasonAt } from '../lib/core/drop-causes.js';
+
+type CamelCase<Name> = Name extends `${infer Head}-${infer Rest}`
+  ? `${Head}${Capitalize<CamelCase<Rest>>}`
+  : Name;
+
+/** Every reason needs an entry in lib/core/drop-causes.ts, which says whether it is a problem. */
 export const DropReason = {
   /** The frame or datagram was not dropped. */
   none: 0,
@@ -133,7 +140,7 @@ export const DropReason = {
   notGranted: 46,
   /** A worker has tried to open a connection to this admin. See gate/worker-gate.ts. */
   closedToWorkers: 47,
-} as const;
+} as const satisfies Record<'none' | CamelCase<DropReasonAt<'data-plane'>>, number>;
 
 export type DropReason = (typeof DropReason)[keyof typeof DropReason];
 

@@ -52,10 +52,3 @@ export const DUPLICATE_MAC = defineWarning('duplicate-mac', {
     'A MAC address appears on two hosts: two workloads use it, or another network connects the bridges.',
   advice: "change one workload's MAC address, or detach that network from one of the bridges",
 });
-
-export const PATH_MTU = defineWarning('path-mtu', {
-  meaning:
-    'Packets that are larger than the path MTU keep being lost, because the path drops IP fragments or their sender ignores ICMP errors.',
-  advice:
-    "allow IP fragments between the hosts, and ICMP in workloads; or run 'weave ping HOST --sweep' for the host with the lowest MTU in 'weave status connections', and lower the MTU as it says",
-});

@@ -6,6 +6,7 @@
  * Increment MAP_LAYOUT_VERSION after any layout change, so that a new router does not adopt
  * incompatible maps.
  */
+import type { DropReasonAt } from '../../lib/core/drop-causes.js';
 
 /** Layout version, which is included in the map names. */
 export const MAP_LAYOUT_VERSION = 4;
@@ -117,7 +118,7 @@ export const KERNEL_DROP_REASONS = [
   'malformed',
   'bad-heartbeat',
   'not-handed-on',
-] as const;
+] as const satisfies readonly DropReasonAt<'kernel'>[];
 export type KernelDropReason = (typeof KERNEL_DROP_REASONS)[number];
 
 /**

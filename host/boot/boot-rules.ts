@@ -11,7 +11,7 @@ import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.js';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
 import { stage, TABLES } from '../firewall/layout.js';
 import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.js';
-import { drop, ipKeyword, matchOverlaySubnets } from '../firewall/rule-syntax.js';
+import { drop, ipKeyword, matchOverlaySubnets, rejectUncounted } from '../firewall/rule-syntax.js';
 import { NODE_VETH } from '../linux/interface-names.js';
 import { listMeshSourcePorts } from '../linux/underlay-routes.js';
 
@@ -47,7 +47,10 @@ export function buildBootTable(input: BootRulesInput): NftTableSpec {
     ...destinations.flatMap((to) => ['jump underlay', ...verdicts].map((end) => `${to} ${end}`)),
   ];
   // A socket that kept retrying would keep its underlay source address, and so its route.
-  const refuse = filter('meta l4proto tcp reject with tcp reset', 'reject');
+  const refuse = filter(
+    `meta l4proto tcp ${rejectUncounted('not-started', 'tcp')}`,
+    rejectUncounted('not-started'),
+  );
   return {
     ...BOOT_TABLE,
     sets: { 'next-hops': dynamicSet('ipv4_addr', '1s') },

@@ -46,7 +46,7 @@ export function buildMemberChains(host: HostRulesetInput): NftChains {
         // Without conntrack, fragments are reassembled later, when the record may have expired.
         `${IS_IPV4_FRAGMENT} ${drop('unfiltered')}`,
         'update @members { ether saddr } meta mark set 0 accept comment "for the next hooks"',
-        `${drop('unfiltered')} comment "the set is full"`,
+        drop('set-full'),
       ],
     },
     'member-to-elsewhere': {

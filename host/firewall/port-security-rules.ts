@@ -61,6 +61,7 @@ import {
   type PodBridgePort,
   type PortSecuritySetElement,
 } from './port-security-set-elements.js';
+import { countDrop, drop, dropUncounted } from './rule-syntax.js';
 
 /** The rate limits for each bridge port, in frames per second. */
 export interface BridgePortRateLimits {
@@ -228,7 +229,7 @@ const buildChains = (
 ): Readonly<Record<string, readonly string[]>> => ({
   // Count the frame in one rule and drop it in the next. If a single rule did both and the counter
   // set was full, the kernel would abort the rule and the frame would not be dropped.
-  unknown: ['update @unknown { iifname counter }', 'drop'],
+  unknown: ['update @unknown { iifname counter }', dropUncounted('forged')],
   'ipv6-router': [
     // This table sees the frames of every bridge. A LAN behind another bridge needs its routers.
     ...(lanPorts.length === 0
@@ -238,7 +239,7 @@ const buildChains = (
     // reconfigure untagged workloads.
     'ether type { 0x8100, 0x88a8 } @ll,116,12 != 0 return',
     'update @routers { iifname counter }',
-    'drop',
+    dropUncounted('ipv6-router'),
   ],
   'not-ipv4': [
     'meta protocol ip6 goto ipv6',
@@ -256,8 +257,8 @@ const buildChains = (
     'th sport != 0 return',
     'meta protocol ip6 frag frag-off 0 goto ipv6-router',
   ],
-  flood: ['update @flood { iifname counter }', 'drop'],
-  'multicast-flood': ['update @multicast-flood { iifname counter }', 'drop'],
+  flood: ['update @flood { iifname counter }', drop('port-rate-limit')],
+  'multicast-flood': ['update @multicast-flood { iifname counter }', drop('port-multicast-limit')],
   // A pod may only send an ICMP error about a packet that was addressed to that pod. A forged error
   // would bypass network policies, because conntrack treats it as related traffic. It could also
   // lower the path MTU of another pod's connection.
@@ -317,10 +318,10 @@ const buildChains = (
     // router together with their ingress port. Do both even if the port is not in the `others` set
     // yet. A new VM may send its only request before the router has added its port to that set.
     `${VALID_ARP} ${WITHIN_NIC_RATE} update @nics { ${IIF} . ether saddr . arp saddr ip }`,
-    `ether type ip udp sport 68 udp dport 67 ${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1`,
+    'ether type ip udp sport 68 udp dport 67 jump dhcp',
     'iifname != @others accept',
-    `ether saddr ${mac} update @looped { iifname } drop`,
-    `ether daddr ${BRIDGE_LOOP_PROBE.to} drop`,
+    `ether saddr ${mac} update @looped { iifname } ${dropUncounted('looped')}`,
+    `ether daddr ${BRIDGE_LOOP_PROBE.to} ${dropUncounted('probe')}`,
     // If the bridge port is part of a forwarding loop, rate-limit its unicast frames as well as its
     // broadcasts. Frames addressed to this host are exempt, so that the host stays reachable.
     `iifname @looped ether daddr != ${mac} jump looped-port`,
@@ -329,6 +330,11 @@ const buildChains = (
     ...reportOversizedRules(mtu, mac),
     'jump segments',
     'accept',
+  ],
+  dhcp: [
+    `${WITHIN_DHCP_RATE} log group ${DHCP_NFLOG_GROUP} queue-threshold 1 return`,
+    // The request goes on to other DHCP servers, but is lost to the router's.
+    `iifname @others ${countDrop('dhcp-flood')}`,
   ],
   'looped-port': [
     `update @loop-frames { iifname limit rate over ${BRIDGE_LOOP_MAX_FRAMES_PER_SECOND}/second burst 100 packets } ` +
@@ -386,9 +392,13 @@ const buildChains = (
     'iifname != @closed accept',
     'ether type arp accept',
     'update @blocked { iifname counter }',
-    'drop',
+    drop('port-closed'),
   ],
-  'to-closed': ['oifname != @closed accept', 'ether type arp accept', 'drop'],
+  'to-closed': [
+    'oifname != @closed accept',
+    'ether type arp accept',
+    dropUncounted('to-closed-port'),
+  ],
 });
 
 /** Base chains that are installed only while at least one bridge port is closed (blocked). */

@@ -11,6 +11,7 @@ import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.js';
 import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.js';
 import { parseMac } from '../../lib/core/mac.js';
 import { PROBE_CHAIN_PRIORITIES } from './layout.js';
+import { dropUncounted } from './rule-syntax.js';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
@@ -59,11 +60,11 @@ table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
   }
   chain input {
     type filter hook input priority ${LAST}; policy accept;
-    ${ttl} ${TTL} ${id} ${stops} drop
+    ${ttl} ${TTL} ${id} ${stops} ${dropUncounted('probe')}
   }
   chain postrouting {
     type filter hook postrouting priority ${LAST}; policy accept;
-    ${ttl} <= ${TTL} ${id} ${stops} drop
+    ${ttl} <= ${TTL} ${id} ${stops} ${dropUncounted('probe')}
     ${ttl} <= ${TTL} ${id} ${leaves} accept
   }
 }

@@ -1,35 +1,20 @@
 /** The pieces of nftables syntax that the host's rules share. They suit an `inet` table. */
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import type { DropReasonAt, UnwatchedReasonAt } from '../../lib/core/drop-causes.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
 import { IIF, toIndexKey } from './nft-table-spec.js';
 
-/** Why a packet is dropped. Each reason is the name of a counter; see `nft list counters`. */
-type DropReason =
-  /** No row of zones.ts admits the packet from another host, or from outside the overlay. */
-  | 'member-denied'
-  | 'outsider-denied'
-  /** The packet is not the overlay's, and its interface forwards only because of the router. */
-  | 'not-forwarded'
-  /** The destination is a zone that is closed to all workloads and containers. */
-  | 'mesh-port'
-  | 'loopback'
-  | 'other-subnet'
-  | 'gateway-container'
-  /** The source address is not valid where the packet arrived, or the ICMP error is implausible. */
-  | 'forged'
-  /** The packet has evaded the bridge's filters or Docker's rules, or cannot be classified. */
-  | 'unfiltered'
-  /** No allow rule admits the packet, or it belongs to another Docker network. */
-  | 'no-rule'
-  | 'other-network'
-  /** The packet would leave by the local uplink, instead of an exit node or its server. */
-  | 'exit-leak'
-  /** The packet is between a pod and another node, and would leave by the underlay. */
-  | 'node-leak'
-  | 'icmp-redirect'
-  | 'dns-flood';
+/** Returns a statement that counts a drop. Each reason is a counter in `nft list counters`. */
+export const countDrop = (reason: DropReasonAt<'firewall'>): string => `counter name "${reason}"`;
 
-export const drop = (reason: DropReason): string => `counter name "${reason}" drop`;
+export const drop = (reason: DropReasonAt<'firewall'>): string => `${countDrop(reason)} drop`;
+
+/** Like `drop`, without a counter. The reason only proves that the drop has been classified. */
+export const dropUncounted = (_reason: UnwatchedReasonAt<'firewall'>): string => 'drop';
+
+/** Like `dropUncounted`, but the sender gets a TCP reset, or else an ICMP error. */
+export const rejectUncounted = (_reason: UnwatchedReasonAt<'firewall'>, protocol = ''): string =>
+  protocol === 'tcp' ? 'reject with tcp reset' : 'reject';
 
 /** Returns the keyword for the family of an address, a network or a range. */
 export const ipKeyword = (text: string): string => (text.includes(':') ? 'ip6' : 'ip');

@@ -4,6 +4,11 @@
  * Source: nft(8).
  */
 
+import {
+  BRIDGE_PORT_NFT_TABLE,
+  NFT_TABLE,
+  PUBLICATION_NFT_TABLE,
+} from '../../lib/api/host-resource-names.js';
 import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { type Cidr, parseCidr } from '../../lib/core/ip.js';
@@ -32,6 +37,7 @@ import {
   listNftablesChains,
   readNftablesCounters,
   readNftablesRules,
+  sumNftablesCounters,
 } from '../../lib/sys/netlink/nftables-listing.js';
 import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
 import { monitorOf, type NetnsHandle, runInsideNetns } from './netns-manager.js';
@@ -39,6 +45,8 @@ import { type ProgramResult, runProgram } from './run-program.js';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;
+/** The tables that have a counter for a loss of permitted traffic. See lib/core/drop-causes.ts. */
+export const TABLES_WITH_LOSSES = [NFT_TABLE, BRIDGE_PORT_NFT_TABLE, PUBLICATION_NFT_TABLE];
 
 /**
  * The netlink socket for updating nftables sets, and the inode of the network namespace in which it
@@ -240,6 +248,13 @@ export const nftTool = {
    */
   readCounters: (netns: NetnsHandle, { family, name }: NftTableName) =>
     runInsideNetns(netns, () => readNftablesCounters(NFT_FAMILIES[family], name)),
+
+  /**
+   * Returns the packets that the rules have dropped, by reason.
+   * @throws {SysError} If the netlink request fails.
+   */
+  countDrops: (netns: NetnsHandle) =>
+    runInsideNetns(netns, () => sumNftablesCounters(TABLES_WITH_LOSSES)),
 
   /**
    * Returns the chains of all tables in all families.

@@ -26,9 +26,9 @@ import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
 } from '../api/workload-endpoints.js';
+import { causesAt } from '../core/drop-causes.js';
 import { areaOf, compareSeverities, identifyProblem, type Problem } from '../core/problem.js';
 import { describeEncryption, describeLinks } from './describe-links.js';
-import { DROP_REASON_DESCRIPTIONS, PORT_DROP_DESCRIPTIONS } from './drop-reason-descriptions.js';
 import {
   assessHostHealth,
   HOST_AREA,
@@ -44,6 +44,7 @@ import {
   type Workload,
 } from './list-workloads.js';
 import { assessOtherHosts, listClaims, type OtherHosts, summarizeNetwork } from './other-hosts.js';
+import { PORT_DROP_DESCRIPTIONS } from './port-drop-descriptions.js';
 import { mayLeaveTargetOpen, problemsOf } from './problem-list.js';
 
 /** Maximum number of removed hosts to list. */
@@ -346,7 +347,8 @@ const portOwner = (port: string): string =>
  */
 function dropsOf(report: RouterStatusReport): FrameDropSummary[] {
   const byPlane = Object.entries(report.dataPlane?.drops ?? {}).map(([reason, count]) => {
-    const [text, isNormal] = DROP_REASON_DESCRIPTIONS[reason] ?? [reason, false];
+    const { text = reason, isNormal = false } =
+      causesAt('data-plane')[reason] ?? causesAt('io')[reason] ?? {};
     return { text, count, isNormal };
   });
   const byPort = (report.ports?.dropped ?? []).map(({ port, reason, frames: count }) => ({

@@ -16,6 +16,7 @@ import {
 import { sh } from '../core/shell.js';
 import { joinLabels, truncateText } from '../core/untrusted-text.js';
 import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
+import { removeExplainedDrops } from './drop-monitor.js';
 import {
   assessHostHealth,
   countHosts,
@@ -57,13 +58,14 @@ export function assembleProblems(
   // If the network rejects this host, every failed connection has that same cause.
   const rejection = findNetworkRejection(report, reported);
   const hidesSymptoms = isCutOff(report, hosts);
-  return removeDuplicateProblems([
+  const problems = removeDuplicateProblems([
     ...(rejection === null ? hosts.flatMap(({ problem }) => problem ?? []) : [rejection]),
     ...reported.filter(({ code }) => !(hidesSymptoms && SYMPTOMS_OF_ISOLATION.has(code))),
     ...findRuleProblems(report),
     ...findRulesAcrossSubnets(report),
     ...findMulticastProblems(report),
-  ]).sort((a, b) => compareSeverities(a.severity, b.severity));
+  ]);
+  return removeExplainedDrops(problems).sort((a, b) => compareSeverities(a.severity, b.severity));
 }
 
 /** Returns the problems in a report. A Weave Net 2 router lists none, so they are derived here. */

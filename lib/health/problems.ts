@@ -1,4 +1,5 @@
 /** The kinds of problems that follow from the router's report. */
+import { DROP_CAUSES } from '../core/drop-causes.js';
 import { orDeletePod } from '../core/pod-advice.js';
 import { defineFault, defineWarning } from '../core/problem.js';
 
@@ -77,6 +78,24 @@ export const NOT_A_MEMBER = defineFault('not-a-member', {
 export const NOT_READY = defineFault('not-ready', {
   meaning: 'The router cannot carry traffic yet. The message gives the reason.',
   advice: "if this persists, see the router's log",
+});
+
+export const TRAFFIC_DROPPED = defineFault('traffic-dropped', {
+  meaning:
+    'This host keeps dropping permitted traffic, for example because another program has routed it to the wrong interface. The subject names the counter.',
+  advice: "follow the advice that 'weave status' gives for that counter",
+});
+
+export const TRAFFIC_LIMITED = defineWarning('traffic-limited', {
+  meaning:
+    'This host keeps dropping permitted traffic, because it exceeds a limit or overloads the router. The subject names the counter.',
+  advice: "find the busiest senders with 'weave top', and make them send less",
+});
+
+export const PATH_MTU = defineWarning('path-mtu', {
+  meaning:
+    'Packets that are larger than the path MTU keep being lost, because the path drops IP fragments or their sender ignores ICMP errors.',
+  advice: DROP_CAUSES.io['lost-to-mtu'].advice,
 });
 
 export const MULTICAST_DROPPED = defineWarning('multicast-dropped', {

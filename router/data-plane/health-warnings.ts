@@ -7,7 +7,7 @@ import type { Problem } from '../../lib/core/problem.js';
 import { OPERATION_FAILED } from '../../lib/core/problems.js';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import { DATA_PLANE_DEGRADED, DUPLICATE_MAC, PATH_MTU } from '../problems.js';
+import { DATA_PLANE_DEGRADED, DUPLICATE_MAC } from '../problems.js';
 
 /** Returns the data plane's problems. `dataPlane` is null if the data plane is not responding. */
 export function findDataPlaneProblems(
@@ -37,28 +37,4 @@ export function findDataPlaneProblems(
       ),
     ),
   ];
-}
-
-/** A run of losses ends after `quietMs` without one, and is a problem from `minFrames` on. */
-const MTU_LOSS = { quietMs: 90_000, minFrames: 10 };
-
-/**
- * Detects that a narrow path keeps losing frames. The first losses of a run do not count, because
- * they are how a sender discovers the path MTU.
- */
-export class MtuLossMonitor {
-  #total = 0;
-  #totalAtRunStart = 0;
-  #runEndMs = Number.NEGATIVE_INFINITY;
-
-  /** @param total The data plane's `lostToMtu` counter. */
-  check(total: number, nowMs: number): Problem[] {
-    if (nowMs >= this.#runEndMs) this.#totalAtRunStart = total;
-    if (total > this.#total) this.#runEndMs = nowMs + MTU_LOSS.quietMs;
-    this.#total = total;
-    if (total - this.#totalAtRunStart < MTU_LOSS.minFrames) return [];
-    return [
-      PATH_MTU.create('data plane', 'packets that are larger than the path MTU keep being lost'),
-    ];
-  }
 }

@@ -11,22 +11,25 @@ import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
 import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-messages.js';
 import type { HostContext } from '../../host/context.js';
 import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
+import type { DropCounts, DropReasonAt } from '../../lib/core/drop-causes.js';
 import type { Env } from '../../lib/core/env.js';
 import { errorFields, errorText } from '../../lib/core/errors.js';
 import { singleFlight } from '../../lib/core/io/waiting.js';
 import type { Problem } from '../../lib/core/problem.js';
+import type { TrafficTotals } from '../../lib/health/drop-monitor.js';
 import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
 import type { MeshStatus } from '../../mesh/mesh-status-types.js';
 import type { RouterContext } from '../context.js';
 import { DATA_PLANE_DEGRADED } from '../problems.js';
 import { FlowSampler } from './flow-sampler.js';
-import { findDataPlaneProblems, MtuLossMonitor } from './health-warnings.js';
+import { findDataPlaneProblems } from './health-warnings.js';
 import {
   addKernelTrafficCounters,
   explainDisabledByConfig,
   type KernelForwarding,
   openKernelForwarding,
 } from './kernel-forwarding.js';
+import { KernelOverflows } from './kernel-overflows.js';
 import { registerDataPlaneMetrics } from './metrics.js';
 
 const TAP_PROBE = { attempts: 50, pollMs: 20 };
@@ -62,7 +65,7 @@ export class DataPlaneFeature {
   readonly status = singleFlight(() => this.sleeve.status().catch(() => null));
   readonly #context: DataPlaneContext;
   readonly #lanes: Lanes | null;
-  readonly #mtuLoss = new MtuLossMonitor();
+  readonly #overflows = new KernelOverflows();
   #problems: Problem[] = [];
 
   constructor(context: DataPlaneContext) {
@@ -115,8 +118,35 @@ export class DataPlaneFeature {
   /** Updates the health warnings from a result of `status`. `mesh` supplies the nicknames. */
   updateWarnings(status: SleeveStatus | null, mesh: MeshStatus): void {
     this.#problems = findDataPlaneProblems(status, mesh);
-    if (status === null) return;
-    this.#problems.push(...this.#mtuLoss.check(status.lostToMtu, this.#context.env.clock.nowMs()));
+  }
+
+  /** Returns all drop counters of the data plane, given a result of `status` and the mesh's events. */
+  countDrops(
+    { drops, io, traffic, framesCaptured, lostToMtu, tapName }: SleeveStatus,
+    meshEvents: MeshStatus['counters'],
+  ): { counts: DropCounts; traffic: TrafficTotals } {
+    const overflows = this.#overflows;
+    const ports = [this.sleeve, ...this.sleeve.lanes].map(({ port }) => port);
+    overflows.update(io.datagramsReceived + framesCaptured, tapName, ports);
+    const total = (counter: 'framesReceived' | 'datagramsReceived'): number =>
+      traffic.reduce((sum, peer) => sum + peer[counter], 0);
+    const ioDrops: Record<DropReasonAt<'io'>, number> = {
+      'lost-to-mtu': lostToMtu,
+      'socket-overflow': overflows.socket,
+      'tap-overflow': overflows.tap,
+      'tap-malformed': io.tapMalformed,
+      'tcp-backlog': drops['tcp-backlog'] ?? 0,
+      'tcp-datagrams-dropped': meshEvents['tcp-datagrams-dropped'] ?? 0,
+    };
+    const kernel = this.kernelForwarding.transport?.status().refused ?? {};
+    const notFromPeers = io.datagramsReceived - total('datagramsReceived');
+    return {
+      counts: { 'data-plane': drops, io: ioDrops, kernel },
+      traffic: {
+        frames: framesCaptured + total('framesReceived'),
+        junkDatagrams: notFromPeers + overflows.corruptDatagrams,
+      },
+    };
   }
 
   /** Combines a result of `status` with the kernel's forwarding counters. */

@@ -11,6 +11,7 @@ import type { FeatureContext } from '../../workloads/context.js';
 import type { RouterContext } from '../context.js';
 import type { PeerConnectionService } from '../peers/peer-connection-service.js';
 import { buildReport } from './build-report.js';
+import { DropWatcher } from './drop-watcher.js';
 import { HealthProbeHandler, type HealthSources } from './health-probe-handler.js';
 import { mapInTimeSlices } from './map-in-time-slices.js';
 import { RouterMetrics } from './metrics.js';
@@ -32,6 +33,7 @@ class Reporter {
   readonly #context: ReporterContext;
   readonly #sources: HealthSources;
   readonly #metrics: RouterMetrics;
+  readonly #drops: DropWatcher;
   /**
    * Builds the status report. Concurrent calls share a single result, so that local users cannot
    * overload the router with requests.
@@ -57,6 +59,7 @@ class Reporter {
     this.#context = context;
     this.#sources = sources;
     this.ready = isReady;
+    this.#drops = new DropWatcher(context, sources.dataPlane);
     this.#metrics = new RouterMetrics(features, () => this.#makeProbedReport(), log);
     this.publicMetrics = cacheResult(() => this.metrics(), METRICS_CACHE_TTL_MS, clock);
     this.health = new HealthProbeHandler(context, sources);
@@ -93,6 +96,7 @@ class Reporter {
     const status = await dataPlane.status();
     const mesh = this.#context.peers.status();
     dataPlane.updateWarnings(status, mesh);
+    this.#drops.update(status, mesh.counters);
     return { status, mesh };
   }
 

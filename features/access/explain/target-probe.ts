@@ -20,6 +20,7 @@ import {
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../../host/firewall/probe-packet.js';
+import { dropUncounted } from '../../../host/firewall/rule-syntax.js';
 import type { Tracer } from '../../../host/linux/packet-tracer.js';
 import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.js';
 import {
@@ -245,15 +246,15 @@ table inet ${FIREWALL_PROBE_NFT_TABLE} {
     tcp sport ${ROUTED_SOURCE_PORT} meta nftrace set 1 accept
   }
   chain ${REACHED_CHAIN} {
-    drop
+    ${dropUncounted('probe')}
   }${hook('prerouting', first, `goto ${SELECT_CHAIN}`)}${hook('input', last, `goto ${REACHED_CHAIN}`)}${hook('postrouting', last, `goto ${REACHED_CHAIN}`)}
 }
 table bridge ${FIREWALL_PROBE_NFT_TABLE} {
   chain ${SELECT_CHAIN} {
-    ${[...portRules, 'drop'].join('\n    ')}
+    ${[...portRules, dropUncounted('probe')].join('\n    ')}
   }
   chain ${REACHED_CHAIN} {
-    drop
+    ${dropUncounted('probe')}
   }${hook('forward', first, `goto ${SELECT_CHAIN}`)}${hook('postrouting', last, `goto ${REACHED_CHAIN}`)}
 }
 `;

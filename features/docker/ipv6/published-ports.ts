@@ -6,6 +6,7 @@
  *
  * A packet that DNAT has translated is forwarded, so only the proxy's packets reach the input hook.
  */
+import { rejectUncounted } from '../../../host/firewall/rule-syntax.js';
 import { parseIpOrNull } from '../../../lib/core/ip.js';
 import type { HostPort } from '../engine-client.js';
 import { isForIpv6, type PublishedPorts } from '../state.js';
@@ -44,7 +45,7 @@ export function buildProxyRules(
       address === '::' ? 'ip6 version 6' : `ip6 daddr ${address}`,
       ...(hasIpv6 || address !== '::' ? [`iifname != { "lo", "${gateway}" }`] : []),
       `${protocol} dport ${first === last ? first : `${first}-${last}`}`,
-      protocol === 'tcp' ? 'reject with tcp reset' : 'reject',
+      rejectUncounted('docker-proxy', protocol),
     ].join(' '),
   );
 }

@@ -18,7 +18,7 @@
 import { hashForNftName } from '../../../host/filter/filter-rule.js';
 import { MARKS, stage, TABLES } from '../../../host/firewall/layout.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { drop } from '../../../host/firewall/rule-syntax.js';
+import { drop, dropUncounted } from '../../../host/firewall/rule-syntax.js';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   OVERLAY_INTERFACE_GROUP,
@@ -72,7 +72,9 @@ export function buildIsolationTable(
     const host = access?.containers.includes(port.cidr.address) ? access.host : null;
     Object.assign(chains, buildNetworkChains(id, port, subnet, ipv6, host));
     for (const side of ['from', 'to'] as const)
-      verdicts[side].push(`${name} : ${port.isBlocked ? 'drop' : `goto ${side}-${id}`}`);
+      verdicts[side].push(
+        `${name} : ${port.isBlocked ? dropUncounted('blocked-container') : `goto ${side}-${id}`}`,
+      );
   }
   const declaration = 'type ifname : verdict;';
   const sets = {

@@ -16,21 +16,25 @@ export interface SocketEntry {
   readonly uid: number;
   readonly inode: number;
   readonly localPort: number;
+  /** The datagrams that a UDP socket has dropped. It is meaningless for TCP. */
+  readonly drops: number;
   localIp(): Ip;
   remoteIp(): Ip;
 }
 
-/** Matches the slot, both endpoints, state, three other columns, UID, timeout and inode. */
-const ROW = /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) +\S+ +(\d+)/gm;
+/** Matches the slot, both endpoints, state, three other columns, UID, timeout, inode and drops. */
+const ROW =
+  /^ *\d+: (\w+):(\w{4}) (\w+):\w{4} (\w\w)(?: +\S+){3} +(\d+) +\S+ +(\d+)(?: +\S+ +\S+ +(\d+))?/gm;
 
 /** Parses the contents of one or more socket tables. */
 export function parseSocketTable(text: string): SocketEntry[] {
   return Array.from(
     text.matchAll(ROW),
-    ([, local = '', port = '', remote = '', state = '', uid, inode]) => ({
+    ([, local = '', port = '', remote = '', state = '', uid, inode, drops = '0']) => ({
       state: Number.parseInt(state, 16),
       uid: Number(uid),
       inode: Number(inode),
+      drops: Number(drops),
       localPort: Number.parseInt(port, 16),
       localIp: () => parseAddress(local),
       remoteIp: () => parseAddress(remote),

@@ -55,6 +55,7 @@ const VERDICTS = new Map([
   [-5, 'return'],
 ]);
 const POLICY_DROP = 0;
+const ANY_FAMILY = 0;
 
 /** Returns all nftables chains in the calling thread's network namespace. */
 export function listNftablesChains(): NftChainInfo[] {
@@ -64,20 +65,36 @@ export function listNftablesChains(): NftChainInfo[] {
 }
 
 /** Returns the named counters of a table that has no other kind of object, by name. */
-export function readNftablesCounters(family: number, table: string) {
-  const objects = dump(() =>
-    new NetlinkWriter(NFT_MESSAGES.getObjects, REQUEST)
-      .u8(family, 0, 0, 0)
-      .attributeText(NFTA_TABLE_NAME, table),
-  ).map(({ body }) => parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES)));
-  return new Map(
-    objects.map((object) => {
-      const data = parseNetlinkAttributes(object.get(OBJECT.data));
-      const read = (type: number): number => Number(data.get(type)?.readBigUInt64BE() ?? 0);
-      const value = { bytes: read(COUNTER.bytes), packets: read(COUNTER.packets) };
-      return [parseStringAttribute(object.get(OBJECT.name)), value];
-    }),
-  );
+export const readNftablesCounters = (family: number, table: string) =>
+  new Map(dump(() => buildObjectsRequest(family, table)).map(parseCounter));
+
+/** Returns the packets of the named counters in the tables of any family, summed by name. */
+export function sumNftablesCounters(tables: readonly string[]): Record<string, number> {
+  const netlink = new Netlink(NETLINK_NETFILTER);
+  const sums: Record<string, number> = Object.create(null);
+  try {
+    for (const table of tables) {
+      const objects = netlink.dump(() => buildObjectsRequest(ANY_FAMILY, table), 'list counters');
+      for (const [name, { packets }] of objects.map(parseCounter))
+        sums[name] = (sums[name] ?? 0) + packets;
+    }
+    return sums;
+  } finally {
+    netlink.close();
+  }
+}
+
+const buildObjectsRequest = (family: number, table: string): NetlinkWriter =>
+  new NetlinkWriter(NFT_MESSAGES.getObjects, REQUEST)
+    .u8(family, 0, 0, 0)
+    .attributeText(NFTA_TABLE_NAME, table);
+
+function parseCounter({ body }: NetlinkMessage) {
+  const object = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+  const data = parseNetlinkAttributes(object.get(OBJECT.data));
+  const read = (type: number): number => Number(data.get(type)?.readBigUInt64BE() ?? 0);
+  const value = { bytes: read(COUNTER.bytes), packets: read(COUNTER.packets) };
+  return [parseStringAttribute(object.get(OBJECT.name)), value] as const;
 }
 
 /**

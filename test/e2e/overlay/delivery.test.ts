@@ -7,6 +7,9 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
+import { closeSync, writeSync } from 'node:fs';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
+import { withNetns } from '../../../lib/sys/netns.js';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
 import type { Host, RouterOptions } from '../../support/lab/host.js';
 import type { Lab } from '../../support/lab/lab.js';
@@ -50,6 +53,46 @@ async function assertDelivers(host: Host): Promise<void> {
   const { silent, unchecked } = JSON.parse(body);
   assert.deepEqual({ silent, unchecked }, { silent: [], unchecked: [] });
   assert.equal(await faultOf(host), undefined);
+}
+
+/** Loses traffic in the data plane and in nftables, and asserts that both commands say why. */
+async function assertReportsDrops(host: Host, from: Workload, to: Workload): Promise<void> {
+  const { lab } = host;
+  // The link's own datagrams have other sizes, so it stays on UDP.
+  addFilter(host, 'inet', 'output', 'udp dport 6783 meta length 900-1000 drop');
+  const ping = ['ping', '-q', '-s', '850', '-i', '0.01', '-w', '60', to.address];
+  const senders = [1, 2, 3].map((n) => lab.start(from.netns, ping, { label: `sender${n}` }));
+  const fd = withNetns(`/run/netns/${from.netns}`, () => openPacketSocket('ethwe', 0, () => {}));
+  lab.onClose(() => closeSync(fd));
+  // The bridge never forwards a frame whose destination is its own source.
+  const frame = Buffer.from('02aa0000000002aa0000000088b5'.padEnd(120, '0'), 'hex');
+  let macs = 0;
+  const sendFromNewMacs = (count: number): void => {
+    for (const end = macs + count; macs < end; macs++) {
+      for (const offset of [2, 8]) frame.writeUInt32BE(macs, offset);
+      writeSync(fd, frame);
+    }
+  };
+  const findings = [
+    /^ *fault.*dropped by the local firewall \(send-forbidden: \d+ in .*\n?.*'nft list ruleset'/im,
+    /^ *warning.*rate limit for broadcasts.*\(port-rate-limit: \d+ in .*\n?.*'weave top'/im,
+  ];
+  await waitFor(
+    'both problems',
+    DETECTION_MS,
+    async () => {
+      sendFromNewMacs(1100);
+      const problems = (await host.report()).WeaveNet?.problems ?? [];
+      return (
+        problems.filter(({ subject }) => subject.startsWith('drops/')).length >= findings.length
+      );
+    },
+    500,
+  );
+  for (const sender of senders) sender.kill('SIGKILL');
+  lab.nft(host.netns, 'delete table inet other');
+  for (const { stdout } of await Promise.all([host.weave('status'), host.weave('doctor')]))
+    for (const finding of findings) assert.match(stdout, finding);
 }
 
 e2e('faults at the bridge are reported at both ends, and others are avoided', [], async (lab) => {
@@ -96,6 +139,8 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
   lab.nft(h2.netns, 'delete table bridge other');
   for (const host of [h1, h2])
     await waitFor('the end of the fault', 5_000, async () => (await faultOf(host)) === undefined);
+
+  await assertReportsDrops(h1, w1, w2);
 
   // ARP travels in datagrams without the DF bit.
   addFilter(h2, 'ip', 'prerouting', 'udp dport 6783 ip frag-off & 0x4000 == 0 drop');

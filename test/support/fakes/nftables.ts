@@ -30,6 +30,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
       describeRule: async () => ({ chain: '', rule: null }),
       readRules: () => [],
       readCounters: () => new Map(),
+      countDrops: () => ({}),
       guardMulticast: ignore,
       removeChain: ignore,
       ...calls,

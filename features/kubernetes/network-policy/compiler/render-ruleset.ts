@@ -20,6 +20,7 @@ import {
   renderTableDiffScript,
   renderTablesScript,
 } from '../../../../host/firewall/nft-table-spec.js';
+import { dropUncounted } from '../../../../host/firewall/rule-syntax.js';
 import { NODE_VETH } from '../../../../host/linux/interface-names.js';
 import {
   NPC_NFT_TABLE,
@@ -67,6 +68,8 @@ const MULTICAST_REPORT_MATCHES = {
   ipv6: 'icmpv6 type { 131, 132, 143 }',
 } as const;
 
+const DENY = dropUncounted('policy-denied');
+
 /** An nft script that deletes the bridge table, and succeeds even if it does not exist. */
 export const DELETE_BRIDGE_TABLE_SCRIPT = renderDeleteTablesScript([BRIDGE_FILTER_TABLE]);
 
@@ -74,10 +77,10 @@ function frameChains(allowMulticast: boolean): NftChains {
   return {
     // Allow only small neighbour discovery packets without extension headers. An isolated pod could
     // use larger packets to send data past its policies.
-    neighbours: { rules: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', 'drop'] },
+    neighbours: { rules: ['ip6 nexthdr icmpv6 ip6 hoplimit 255 ip6 length <= 64 return', DENY] },
     // Deliver IGMP and MLD membership reports only to the Weave Net router's own bridge ports.
     // Otherwise, isolated pods could use the reports as a covert channel to other pods.
-    reports: { rules: [`oifname "${WEAVE_INTERFACE_NAME_PREFIX}-*" accept`, 'drop'] },
+    reports: { rules: [`oifname "${WEAVE_INTERFACE_NAME_PREFIX}-*" accept`, DENY] },
     'from-isolated': {
       rules: [
         `${MULTICAST_REPORT_MATCHES.ipv6} goto reports`,
@@ -87,26 +90,26 @@ function frameChains(allowMulticast: boolean): NftChains {
         // unspecified address (`::`). Those packets are dropped below.
         'ether type ip6 ip6 saddr != :: return',
         ARP,
-        'drop',
+        DENY,
       ],
     },
     'to-isolated': {
       rules: [
         // Drop VLAN-tagged frames first, because the rules below would match the inner packet as if
         // it were untagged.
-        'ether type { 8021q, 8021ad } drop',
+        `ether type { 8021q, 8021ad } ${DENY}`,
         'icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } goto neighbours',
         'oifname . ip6 daddr @port-addresses6 return',
         ...(allowMulticast ? ['ip6 daddr ff00::/8 return'] : []),
         ARP,
-        'drop',
+        DENY,
       ],
     },
     ipv4: {
       rules: [
         ...(allowMulticast ? ['ip daddr 224.0.0.0/4 accept'] : []),
         `${MULTICAST_REPORT_MATCHES.ipv4} iifname @egress goto reports`,
-        'oifname @ingress drop',
+        `oifname @ingress ${DENY}`,
       ],
     },
     forward: {
@@ -286,7 +289,7 @@ export function buildStaticChains(ruleset: Ruleset): Readonly<
     `${IS_ALLOWED} ${CLEAR_MARK}`,
   ];
   const ingress = ['ip daddr vmap @ingress4', 'ip6 daddr vmap @ingress6'];
-  if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} drop`);
+  if (closedBridge !== null) ingress.push(`oifname ${JSON.stringify(closedBridge)} ${DENY}`);
   // A packet was checked when it entered the node veth, and comes out with a translated source.
   const checked = closedBridge === null ? [`iifname "${NODE_VETH.exit}" accept`] : [];
   const chains = {
@@ -349,13 +352,13 @@ function groupRules({ direction, admin, policies, baseline }: GroupChain): strin
       : [clearPassed, ...jumpInOrder(admin, `meta priority != ${PASSED} `), clearPassed];
   if (policies.length === 0) return [...adminRules, ...jumpInOrder(baseline)];
   const jumps = policies.map((policy) => `jump ${policy}`);
-  return [...adminRules, ...jumps, ...returnIfAllowed, logDrop(direction), 'drop'];
+  return [...adminRules, ...jumps, ...returnIfAllowed, logDrop(direction), DENY];
 }
 
 function clusterPolicyRules({ direction, id, tier, rules }: ClusterPolicyChain): string[] {
   const verdicts = {
     Accept: ALLOW[direction],
-    Deny: `${logDrop(`${direction} ${id}`)} drop`,
+    Deny: `${logDrop(`${direction} ${id}`)} ${DENY}`,
     // No tier follows the Baseline tier, and the default is to allow.
     Pass: tier === 'Admin' ? `meta priority set ${PASSED} return` : ALLOW[direction],
   };

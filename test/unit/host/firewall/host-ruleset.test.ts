@@ -6,52 +6,20 @@ import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
 import { listLanBridges } from '../../../../host/firewall/link-roles.js';
 import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.js';
 import {
-  DOCKER_BRIDGES,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
 } from '../../../../host/firewall/ruleset-input.js';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+import { BRIDGE_MAC as bridgeMac, hostRulesetInput } from '../../../support/host-ruleset-input.js';
 import { requireTool } from '../../../support/requirements.js';
 
-const bridgeMac = '82:00:00:00:00:01';
 const exposure = (cidr: string, masquerade: boolean) => ({
   cidr: parseCidr(cidr),
   masquerade,
   open: false,
 });
 
-/** Builds the table of a host that has nothing but what `input` gives it. */
-function buildTable(input: Partial<HostRulesetInput>) {
-  const usesNat = input.exposures?.some(({ masquerade }) => masquerade) ?? false;
-  return buildHostTable({
-    enabledForwarding: { globalSwitch: '0', links: [] },
-    bridge: 'weave',
-    bridgeMac,
-    bridgeAddresses: [],
-    apiPorts: [],
-    meshPort: 6783,
-    dnsPort: null,
-    exposures: [],
-    otherAddresses: [],
-    containerBridges: DOCKER_BRIDGES,
-    localBridges: [],
-    lanBridgeIndexes: [],
-    neighbours: [],
-    unmasqueradedRanges: null,
-    dnsRedirect: null,
-    lans: NO_ROUTED_LAN_SUBNETS,
-    hasNetworkPolicies: false,
-    isKubernetesNode: false,
-    nodes: null,
-    trustedSubnets: [],
-    routerUid: 0,
-    usesNat,
-    usesConntrack: usesNat,
-    hasConntrackLabels: true,
-    canUntrackVxlan: false,
-    ...input,
-  });
-}
+const buildTable = (input: Partial<HostRulesetInput>) => buildHostTable(hostRulesetInput(input));
 
 /** Returns the hooks and rules of the host's table, one per line. */
 const listRules = (input: Partial<HostRulesetInput>): string =>

@@ -67,6 +67,6 @@ test('the nftables rules for bridge port security can be installed in a user nam
   await applier.apply(
     renderPortSecurityRuleset({ ports: [], gateways: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
   );
-  assert.match(ruleset, /udp dport 67 .* log group/);
+  assert.match(ruleset, /@dhcp-rates .* log group/);
   assert.match(ruleset, /goto unknown/);
 });

@@ -3,10 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
-import {
-  findDataPlaneProblems,
-  MtuLossMonitor,
-} from '../../../../router/data-plane/health-warnings.js';
+import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
 
 test('the router warns about an offload that failed but not about one that was disabled', () => {
   const offloads = new OffloadStateTracker(['udp-segment']);
@@ -16,14 +13,5 @@ test('the router warns about an offload that failed but not about one that was d
   assert.deepEqual(
     problems.map(({ message }) => message),
     ['the data plane is running without tap-join: a joined frame arrived changed'],
-  );
-});
-
-test('warns while oversized frames keep being lost, but not about path MTU discovery', () => {
-  const monitor = new MtuLossMonitor();
-  const totals = [0, 500, 502, 502, 502, 502, 530, 560, 560, 560, 560];
-  assert.deepEqual(
-    totals.map((total, step) => monitor.check(total, step * 30_000).length),
-    [0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 0],
   );
 });
