@@ -3,10 +3,11 @@
  * anonymous volumes, and `up` reconnects containers without their aliases. `up --force-recreate`
  * fails halfway if a service that it does not name is running, and old versions keep the bridge.
  */
-import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
+import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.js';
 import { sh } from '../lib/core/shell.js';
+import { hasOutsiders } from './compose-networks.js';
 import type { Override } from './io/compose-override.js';
-import { type ComposeProject, countReplicas, SETTINGS_LABEL } from './io/compose-project.js';
+import { type ComposeProject, countReplicas } from './io/compose-project.js';
 
 interface Invocations {
   readonly compose: readonly string[];
@@ -21,12 +22,14 @@ export function planMove(project: ComposeProject, override: Override, run: Invoc
   const isLocal = (service: string): boolean => split?.services.includes(service) ?? true;
   const containers = project.containers.filter(({ service }) => isLocal(service));
   // These are stopped, not removed, because that would orphan their anonymous volumes.
-  const leaving = project.containers.flatMap(({ service, name, isRunning, restarts }) =>
-    !isLocal(service) && (isRunning || restarts) ? name : [],
+  const leaving = project.containers.flatMap(({ service, name, isRunning }) =>
+    !isLocal(service) && isRunning ? name : [],
   );
-  const replaced = moved.flatMap((key) => {
-    const name = project.networks[key]?.name ?? key;
-    return needsReplacing(project, name, held.get(key)) ? name : [];
+  const replaced = Object.entries(project.networks).flatMap(([key, { name }]) => {
+    const isOnWeave = moved.includes(key) || held.has(key);
+    return (isOnWeave ? needsReplacing(project, name, held.get(key)) : wasIdle(project, name))
+      ? name
+      : [];
   });
   const listServices = (matches: (container: (typeof containers)[number]) => boolean) => [
     ...new Set(containers.flatMap((each) => (matches(each) ? each.service : []))),
@@ -60,7 +63,6 @@ export function planMove(project: ComposeProject, override: Override, run: Invoc
   if (split !== null && project.containers.length + replaced.length === 0)
     return split.services.length > 0 ? sh`${run.compose} up -d` : '';
   return [
-    ...step(['docker', 'update', '--restart=no'], leaving),
     ...step(['docker', 'stop'], leaving),
     ...step([...run.compose, '--profile=*', 'stop'], replaced.length > 0 ? outdated : []),
     ...step(['docker', 'network', 'rm'], replaced),
@@ -78,8 +80,13 @@ export function planMove(project: ComposeProject, override: Override, run: Invoc
 function needsReplacing(project: ComposeProject, name: string, held?: HeldNetwork): boolean {
   const { driver, settings } = project.existingNetworks.get(name) ?? {};
   if (driver !== 'weavemesh' || held === undefined) return driver === 'bridge';
-  const isShared = project.outsiders.some(({ networks }) => networks.includes(name));
-  return settings !== held.Labels[SETTINGS_LABEL] && !isShared;
+  return settings !== held.Labels[SETTINGS_LABEL] && !hasOutsiders(project, name);
+}
+
+/** Returns whether an existing network is a stand-in, which a local service now needs replaced. */
+function wasIdle(project: ComposeProject, name: string): boolean {
+  const { settings, owner } = project.existingNetworks.get(name) ?? {};
+  return settings === IDLE_SETTINGS && owner === project.name && !hasOutsiders(project, name);
 }
 
 /** Returns whether a container must be recreated, because its networks or its policy change. */
@@ -94,7 +101,7 @@ function isOutdated(
     network_mode = '',
     networks: own = {},
   } = services[container.service] ?? {};
-  // A container that left this host has lost its restart policy.
+  // An earlier version did not restore the restart policy of a container that had left this host.
   if (restart !== 'no' && !container.restarts) return true;
   // It shares the namespace of another service, which may be recreated.
   if (network_mode.startsWith('service:')) return replaced.length > 0;

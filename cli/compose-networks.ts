@@ -1,6 +1,6 @@
 /** Decides which networks of a Compose project move to Weave Net, and what replaces them. */
 import { createHash } from 'node:crypto';
-import type { HeldNetwork } from '../lib/api/placement-endpoints.js';
+import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.js';
 import { BRIDGE_NAME_OPTION } from '../lib/core/docker-gateway.js';
 import { explainUnusableIpv6 } from '../lib/core/docker-ipv6-subnets.js';
 import { parseCidr } from '../lib/core/ip.js';
@@ -8,7 +8,7 @@ import { sh } from '../lib/core/shell.js';
 import { parseOrNull, toSafeWord } from '../lib/core/untrusted-text.js';
 import { hostsOf, type Placement } from './compose-placement.js';
 import type { Uplink } from './io/compose-override.js';
-import { type ComposeNetwork, type ComposeProject, SETTINGS_LABEL } from './io/compose-project.js';
+import type { ComposeNetwork, ComposeProject } from './io/compose-project.js';
 
 /** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
 const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;
@@ -64,8 +64,10 @@ function findObstacle(
 ): string | null {
   const { name, ipam, driver_opts = {} } = network;
   const existing = project.existingNetworks.get(name);
-  if (existing?.driver === 'weavemesh') return null;
-  const driver = network.driver ?? existing?.driver ?? 'bridge';
+  // A stand-in says nothing about whether the real network can move.
+  const isIdle = existing?.settings === IDLE_SETTINGS;
+  if (existing?.driver === 'weavemesh' && !isIdle) return null;
+  const driver = network.driver ?? (isIdle ? undefined : existing?.driver) ?? 'bridge';
   const other = [driver, ipam?.driver ?? 'default'].find(
     (each) => !['bridge', 'default', 'weavemesh'].includes(each),
   );
@@ -151,15 +153,45 @@ export function listHeldNetworks(project: ComposeProject, moved: readonly string
         AuxiliaryAddresses: each.aux_addresses,
       })),
     };
-    const Labels = {
-      ...labels,
-      'com.docker.compose.project': project.name,
-      'com.docker.compose.network': `The project ${project.name} is spread across hosts, but this command did not read its placement. Run 'weave compose' in its directory, with the same -f and -p options, and use the command that it prints. Other projects must declare this network as external`,
-      [SETTINGS_LABEL]: createHash('sha256').update(JSON.stringify(settings)).digest('hex'),
-    };
-    return [[key, { ...settings, Labels }]];
+    const checksum = createHash('sha256').update(JSON.stringify(settings)).digest('hex');
+    return [[key, { ...settings, Labels: { ...labels, ...buildLabels(project, checksum) } }]];
   });
   return new Map(held);
+}
+
+/** Returns whether a container that is not the project's is on a network. */
+export const hasOutsiders = ({ outsiders }: ComposeProject, name: string): boolean =>
+  outsiders.some(({ networks }) => networks.includes(name));
+
+const buildLabels = ({ name }: ComposeProject, settings: string): Record<string, string> => ({
+  'com.docker.compose.project': name,
+  'com.docker.compose.network': `The project ${name} is spread across hosts, but this command did not read its placement. Run 'weave compose' in its directory, with the same -f and -p options, and use the command that it prints. Other projects must declare this network as external`,
+  [SETTINGS_LABEL]: settings,
+});
+
+/**
+ * Returns stand-ins for the networks that only other hosts' services use, by key. Docker asks no
+ * plugin before it starts a container on a bridge, but on a stand-in, the router can refuse it.
+ */
+export function listIdleNetworks(
+  project: ComposeProject,
+  moved: readonly string[],
+  localServices: readonly string[],
+): Map<string, HeldNetwork> {
+  const idle = Object.entries(project.networks).flatMap(
+    ([key, { name, external, internal }]): [string, HeldNetwork][] => {
+      const { driver = 'bridge', owner = project.name } = project.existingNetworks.get(name) ?? {};
+      const isOwn = !external && name === `${project.name}_${key}` && owner === project.name;
+      const isUsed =
+        localServices.some((service) => key in (project.services[service]?.networks ?? {})) ||
+        (driver !== 'weavemesh' && hasOutsiders(project, name));
+      if (moved.includes(key) || !isOwn || isUsed || !['bridge', 'weavemesh'].includes(driver))
+        return [];
+      const Labels = buildLabels(project, IDLE_SETTINGS);
+      return [[key, { Name: name, Internal: internal === true, Labels, Options: {}, Subnets: [] }]];
+    },
+  );
+  return new Map(idle);
 }
 
 /**

@@ -46,7 +46,9 @@ export function choosePlacement(
     const [added, lacking] = [without(all, placed), without(placed, all)];
     const command = sh`'weave compose ${formatPlaces(signed)}'`;
     if (added.length > 0)
-      throw new CliCommandError(`no host runs ${added}; add that to ${command} on an admin`);
+      throw new CliCommandError(
+        `no host runs ${added}; add that to ${command} on an admin. If this is another project than the placed one, give it its own 'name:'`,
+      );
     if (lacking.length > 0)
       notes.push(
         `The placement has ${lacking}, but this copy of the project does not. Update the copy, or remove that from ${command} on an admin.`,

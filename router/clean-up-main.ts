@@ -1,10 +1,10 @@
 /**
  * A helper program that the CLI runs when no router is running. It lists the resources, such as
- * interfaces and firewall rules, that a stopped router has left on this host. With `--remove`, it
- * removes them instead, and prints a line for each resource that it could not remove.
+ * interfaces and firewall rules, that a stopped router has left on this host. With
+ * `--remove DB_PREFIX…`, it removes them instead, and prints a line for each one that it could not.
  */
 
-import { removeLeftoverDockerNetworks } from '../features/docker/index.js';
+import { removeDockerLeftovers } from '../features/docker/index.js';
 import {
   createHostDeps,
   describeLeftoverResources,
@@ -26,13 +26,14 @@ const scheduler = new Scheduler(health);
 const env = { clock: systemClock, random: systemRandom, log, health, scheduler };
 const deps = createHostDeps({ engines: createContainerEngines([]) }, env);
 const leftovers = listRemovableHostResources(DEFAULT_BRIDGE_NAME, deps);
-const isRemoval = process.argv.includes('--remove');
+const [option, ...dbPrefixes] = process.argv.slice(2);
+const isRemoval = option === '--remove';
 // A reset inside another network namespace must not affect the host's Docker engine.
 const isHost = findHostRootForNetns(deps.netns.host.inode) !== null;
 try {
   const lines = isRemoval
     ? [
-        ...(isHost ? await removeLeftoverDockerNetworks() : []),
+        ...(isHost ? await removeDockerLeftovers(dbPrefixes) : []),
         ...(await removeLeftoverResources(leftovers)),
       ]
     : describeLeftoverResources(leftovers);

@@ -19,7 +19,12 @@ import {
 import { planGatewayChange } from '../compose-gateway.js';
 import { arrangeGrants } from '../compose-grants.js';
 import { planMove } from '../compose-move.js';
-import { chooseNetworks, listHeldNetworks, listUplinks } from '../compose-networks.js';
+import {
+  chooseNetworks,
+  listHeldNetworks,
+  listIdleNetworks,
+  listUplinks,
+} from '../compose-networks.js';
 import {
   describeData,
   describeServices,
@@ -100,7 +105,14 @@ export const compose = defineChangeCommand({
         `${isSigned ? 'the network has the new placement, but ' : ''}this host must wait.\n${joinLines([...grantLines, ...waiting])}Then run 'weave compose' here again. If that host is gone for good, add --force.`,
       );
 
-    const held = listHeldNetworks(project, split === null ? [] : moved);
+    const held = new Map(
+      split === null
+        ? []
+        : [
+            ...listHeldNetworks(project, moved),
+            ...listIdleNetworks(project, moved, split.services),
+          ],
+    );
     const uplinks = listUplinks(project, moved).filter(
       ({ service }) => split?.services.includes(service) ?? true,
     );
@@ -118,6 +130,7 @@ export const compose = defineChangeCommand({
             ...keys.flatMap((key) => (moved.includes(key) ? [] : project.networks[key]?.name)),
             ...uplinks.map(({ name }) => name),
           ],
+          paths: project.paths,
         },
       }));
     const { changed, options, note } = writeOverride(project, override);
@@ -198,6 +211,12 @@ async function forget(name: string, report: RouterStatusReport, { router }: Comm
   const known = report.placements?.find((each) => each.project === project);
   if (known === undefined)
     throw new CliCommandError(sh`the project ${name} has no placement`, EXIT_CODES.absent);
+  const isNamed = known.places.some(({ host }) => host === report.nickname);
+  if (known.isSigned && !isNamed && report.members?.role !== 'admin') {
+    const { changed } = await router.call(PLACEMENT_ENDPOINT, { project, apply: null });
+    const text = sh`This host has forgotten its copy of ${name}. Only an admin can remove the network's placement.`;
+    return { changed, text: joinLines([text]), fields: { networks: [], next: '' } };
+  }
   const sign = known.isSigned ? [] : undefined;
   await router.call(PLACEMENT_ENDPOINT, { project, sign, apply: null });
   const text = joinLines([

@@ -41,7 +41,7 @@ export function findLeftoverResources(): string[] {
 
 /** Removes all leftover resources and state files. Returns a message for each failure. */
 export function cleanUpHost(): string[] {
-  const { lines, fault } = run('--remove');
+  const { lines, fault } = run('--remove', ...listDbPrefixes());
   const problems = fault === null ? [] : [`cannot clean up this host: ${fault}`];
   return [...lines, ...problems, ...listDbPrefixes().flatMap(removeStateFiles)];
 }

@@ -33,7 +33,10 @@ export interface Build {
 /** The parts of a project that its override depends on. */
 interface ComposeProject {
   readonly name: string;
-  readonly services: Record<string, { readonly depends_on?: object; readonly build?: Build }>;
+  readonly services: Record<
+    string,
+    { readonly depends_on?: object; readonly build?: Build; readonly networks?: object }
+  >;
   readonly networks: Record<string, { readonly name: string; readonly external?: boolean }>;
   readonly invocation: {
     /** The `-p` and `--env-file` options. */
@@ -69,7 +72,7 @@ export interface Uplink {
 export interface Override {
   /** The keys of the networks that are on Weave Net. */
   readonly moved: readonly string[];
-  /** The networks that the router creates. */
+  /** The networks that the router creates, including stand-ins for some that have not moved. */
   readonly held: ReadonlyMap<string, HeldNetwork>;
   readonly uplinks: readonly Uplink[];
   readonly split: Split | null;
@@ -85,6 +88,11 @@ const OUR_DOCUMENT = /^(?:(.*\n)---\r?\n|\xef\xbb\xbf|)(# Written by 'weave comp
  */
 const HIDDEN = 'profiles: !override [on-another-host]';
 const NO_REPLICAS = 'scale: 0, deploy: { replicas: 0 }';
+/**
+ * A mount whose source never exists, so Docker refuses to create the container. It is for a service
+ * that the plugin cannot refuse, because it has no network on Weave Net.
+ */
+const NO_START = `volumes: [{ type: bind, source: ${COMPOSE_MARKER_DIR}/this-service-is-placed-on-another-host, target: /.weave-placement, bind: { create_host_path: false } }]`;
 const MARKER_SUFFIX = '.run-weave-compose-on-this-host.yaml';
 
 /**
@@ -198,17 +206,24 @@ function formatOverride(
     if (!held.has(key)) return `  "${key}": { driver: weavemesh, ipam: { driver: weavemesh } }`;
     return `  "${key}": { external: true${name === `${projectName}_${key}` ? `, ${formatName(name)}` : ''} }`;
   });
+  // The name comes first, so that `readOverride` does not take these for moved networks.
+  const idle = [...held].flatMap(([key, { Name }]) =>
+    moved.includes(key) ? [] : `  "${key}": { ${formatName(Name)}, external: true }`,
+  );
   const isLocal = (service: string): boolean => split?.services.includes(service) ?? true;
   // Compose cannot build from a service that a profile hides.
   const bases = listBaseImages(project, split?.services ?? []);
-  const services = Object.entries(project.services).flatMap(([name, { depends_on = {} }]) => {
+  const services = Object.entries(project.services).flatMap(([name, service]) => {
+    const { depends_on = {}, networks: own = {} } = service;
+    const usesPlugin = Object.keys(own).some((key) => moved.includes(key) || held.has(key));
     const remote = Object.keys(depends_on)
       .filter((other) => !isLocal(other))
       .map((other) => [other, { condition: 'service_started', required: false }]);
-    const priority = uplinks.find(({ service }) => service === name)?.priority;
+    const priority = uplinks.find((each) => each.service === name)?.priority;
     const settings = [
       ...(isLocal(name) || bases.includes(name) ? [] : [HIDDEN]),
       ...(isLocal(name) ? [] : [NO_REPLICAS]),
+      ...(isLocal(name) || usesPlugin ? [] : [NO_START]),
       ...(remote.length > 0 ? [`depends_on: ${JSON.stringify(Object.fromEntries(remote))}`] : []),
       ...(priority === undefined
         ? []
@@ -219,6 +234,7 @@ function formatOverride(
   return joinLines([
     ...formatSection('networks', [
       ...networks,
+      ...idle,
       ...uplinks.map(({ service, name, ipv6Subnet }) => {
         const ipv6 = `, enable_ipv6: true, ipam: { config: [{ subnet: "${ipv6Subnet}" }] }`;
         return `  "uplink-of-${service}": { ${formatName(name)}${ipv6Subnet === null ? '' : ipv6} }`;

@@ -9,7 +9,8 @@
 
 import { spawnSync } from 'node:child_process';
 import { existsSync, realpathSync } from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
+import { SETTINGS_LABEL } from '../../lib/api/placement-endpoints.js';
 import { toProjectLabel } from '../../lib/core/compose-labels.js';
 import { isContainerId } from '../../lib/core/containers.js';
 import { DOCKER_GATEWAY_BRIDGE, type GatewayNetwork } from '../../lib/core/docker-gateway.js';
@@ -91,8 +92,6 @@ interface ComposeConfig {
 
 export type ComposeProject = ReturnType<typeof readProject>;
 
-/** The label with the checksum of a held network's settings. */
-export const SETTINGS_LABEL = 'works.weave.settings';
 /** The files that Compose looks for, in order. Source: compose-go, cli/options.go. */
 const BASE_FILES = ['compose.yaml', 'compose.yml', 'docker-compose.yml', 'docker-compose.yaml'];
 const OVERRIDE_FILES = ['compose', 'docker-compose'].flatMap((stem) => [
@@ -203,7 +202,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
       : all.find((each) => each.project !== name && each.files.some(isKnown));
   if (mismatch)
     throw fail(
-      `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same options, as in '${sh`weave compose -p ${mismatch.project ?? ''} ${mismatch.listOptions()}`}'`,
+      `${mismatch.name} was started as project ${mismatch.project} from ${mismatch.files.join(', ')}; pass the same options, as in '${sh`weave compose -p ${mismatch.project ?? ''} ${mismatch.listOptions()}`}'. If that is another project, give one of the two its own 'name:'`,
     );
 
   return {
@@ -214,6 +213,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     networks,
     volumes: resolveVolumes(volumes),
     toRealPath,
+    paths: listSpellings(files[0] ?? ''),
     /** What an earlier run wrote. */
     recorded,
     containers: inspectContainers(containers),
@@ -232,6 +232,13 @@ function readFileList(render: (files: string[], input: Buffer) => string) {
   const config = JSON.parse(render(['-'], Buffer.from(JSON.stringify(probe)))) as typeof probe;
   const { list, separator } = config.services.probe.labels;
   return { list: list.split(separator).filter(Boolean), separator };
+}
+
+/** Returns the paths that Compose may record for a file. It keeps the links in `$PWD`. */
+function listSpellings(file: string): string[] {
+  const real = toRealPath(resolve(file));
+  const typed = resolve(process.env['PWD'] ?? '.', file);
+  return [...new Set([real, resolve(file), ...(toRealPath(typed) === real ? [typed] : [])])];
 }
 
 /** Resolves the links in a path, whose end may not exist yet. */

@@ -30,7 +30,7 @@ const MAX_PASSES = 3;
 const DEFAULT_SOCKETS = ['/var/run/docker.sock', '/run/docker.sock'];
 
 /** Returns the error that makes the engine leave a container for `DeferredStarts`. */
-const deferStart = (): RequestError => new RequestError('start-deferred', DEFERRED);
+export const deferStart = (): RequestError => new RequestError('start-deferred', DEFERRED);
 
 /** How long to wait for the other containers that are starting to leave a single candidate. */
 const NARROWING_TIMEOUT_MS = 1000;

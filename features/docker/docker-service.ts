@@ -174,16 +174,19 @@ export class DockerService implements WorkloadListener {
   }
 
   /**
-   * Deletes the plugin's Docker networks and then stops the service. This is part of `weave reset`.
-   * The order matters, because Docker can only delete a network while its plugin is running.
-   * Returns a message for each network that could not be deleted.
+   * Restores restart policies, deletes the plugin's Docker networks and then stops the service. This
+   * is part of `weave reset`. The order matters, because Docker can only delete a network while its
+   * plugin is running. Returns a message for each failure.
    */
   async discard(): Promise<readonly string[]> {
     const { engines, networks, scope } = this.#context;
     // Stop the periodic checks first, or they would recreate the default network.
     await this.#checks.stop();
     const sockets = this.#isServing ? await engines.runningSockets() : [];
-    const problems = await networks.removeAll(sockets);
+    const problems = [
+      ...(await this.#placementGuard.restartPolicies.close()),
+      ...(await networks.removeAll(sockets)),
+    ];
     await scope.stop();
     return problems;
   }

@@ -7,7 +7,7 @@
 import { existsSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
-import { parseComposeReplica } from '../../lib/core/compose-labels.js';
+import { parseComposeFiles, parseComposeReplica } from '../../lib/core/compose-labels.js';
 import { DOCKER_GATEWAY_BRIDGE, planGateway } from '../../lib/core/docker-gateway.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
@@ -22,7 +22,7 @@ import {
   readOwnLabels,
 } from '../../workloads/registry/container-inspector.js';
 import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.js';
-import type { LeaseOwnerContainer } from './state.js';
+import { type LeaseOwnerContainer, type RestartPolicy, restartPolicySchema } from './state.js';
 
 /** How long an engine must leave a ping unanswered to count as silent. */
 const SILENCE_MS = 2000;
@@ -98,7 +98,7 @@ const creation = z.object({
   HostConfig: z.object({
     ExtraHosts: strings,
     NetworkMode: z.string().default(''),
-    RestartPolicy: z.object({ Name: z.string() }).nullish(),
+    RestartPolicy: restartPolicySchema.nullish(),
   }),
 });
 const inspection = z.object({
@@ -150,6 +150,9 @@ export interface ListedContainer extends LeaseOwnerContainer {
   /** The engine's word for the state, such as `running`, `restarting` or `exited`. */
   readonly state: string;
   readonly networkMode: string;
+  /** The names of its networks, even if it is not running. */
+  readonly networks: readonly string[];
+  readonly composeFiles: readonly string[];
 }
 
 export interface DockerContainerConfig {
@@ -351,10 +354,19 @@ export class DockerEngineClient {
     await change(socket, 'POST', `/containers/${id}/start`, undefined, HTTP_NOT_MODIFIED);
   }
 
-  /** Kills a container, and keeps its engine from starting it again. */
-  async halt({ engine, id }: ListedContainer): Promise<void> {
+  /** Stops a container without a grace period. The engine then ignores its restart policy. */
+  async kill({ engine, id }: ListedContainer): Promise<void> {
     await change(engine, 'POST', `/containers/${id}/stop?t=0`, undefined, HTTP_NOT_MODIFIED);
-    await change(engine, 'POST', `/containers/${id}/update`, { RestartPolicy: { Name: 'no' } });
+  }
+
+  /** Returns a container's restart policy, or null if the container does not exist. */
+  async restartPolicy(socket: string, id: string): Promise<RestartPolicy | null> {
+    const { data } = creation.safeParse(await get(socket, `/containers/${id}/json`));
+    return data?.HostConfig.RestartPolicy ?? null;
+  }
+
+  async setRestartPolicy(socket: string, id: string, policy: RestartPolicy): Promise<void> {
+    await change(socket, 'POST', `/containers/${id}/update`, { RestartPolicy: policy });
   }
 
   /**
@@ -422,6 +434,8 @@ export class DockerEngineClient {
       engine: socket,
       state: container.State,
       networkMode: container.HostConfig?.NetworkMode ?? '',
+      networks: Object.keys(container.NetworkSettings?.Networks ?? {}),
+      composeFiles: parseComposeFiles(container.Labels ?? {}),
       replica: (await readReplica(socket, container.ImageID, container.Labels ?? {})) ?? undefined,
     }));
     return await Promise.all(listed);

@@ -37,10 +37,14 @@ export async function startDocker(
 }
 
 /**
- * Deletes Weave Net's Docker networks while the router is stopped. Returns an error message for
- * each failure.
+ * Restores restart policies and deletes Weave Net's Docker networks while the router is stopped.
+ * Returns an error message for each failure.
  */
-export async function removeLeftoverDockerNetworks(): Promise<string[]> {
+export async function removeDockerLeftovers(dbPrefixes: readonly string[]): Promise<string[]> {
+  const { restoreSavedPolicies } = await import('./placements/restart-policies.js');
   const { removeNetworks } = await import('./remove-networks.js');
-  return await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh);
+  return [
+    ...(await Promise.all(dbPrefixes.map(restoreSavedPolicies))).flat(),
+    ...(await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh)),
+  ];
 }

@@ -67,7 +67,7 @@ export class NetworkDriver {
   readonly #ipamDriver: IpamDriver;
   readonly #coordinator: NetworkCoordinator;
   readonly #binder: PortBinder;
-  readonly #placementGuard: Pick<PlacementGuard, 'assertMayJoin'>;
+  readonly #placementGuard: Pick<PlacementGuard, 'assertMayJoin' | 'isStandIn'>;
   readonly #gateway: DualStackGateway;
 
   constructor(
@@ -75,7 +75,7 @@ export class NetworkDriver {
     ipamDriver: IpamDriver,
     coordinator: NetworkCoordinator,
     binder: PortBinder,
-    placementGuard: Pick<PlacementGuard, 'assertMayJoin'>,
+    placementGuard: Pick<PlacementGuard, 'assertMayJoin' | 'isStandIn'>,
   ) {
     this.#context = context;
     this.#ipamDriver = ipamDriver;
@@ -151,7 +151,9 @@ export class NetworkDriver {
       const mtu = networks.get(NetworkID)?.mtu ?? null;
       const ipv6 = wanted.AddressIPv6 === '' ? undefined : parseCidr(wanted.AddressIPv6);
       const own = cidr && leases.findByAddress(cidr.address);
-      if (own !== null) await this.#coordinator.assertMayJoin(NetworkID, { ...own, ipv6 });
+      // A stand-in replaces a local bridge, for which a worker would need no grant.
+      if (own !== null && !this.#placementGuard.isStandIn(NetworkID))
+        await this.#coordinator.assertMayJoin(NetworkID, { ...own, ipv6 });
       if (ipv6 !== undefined && isAllocated && !networks.get(NetworkID)?.isInternal)
         await this.#gateway.prepare();
       const mac = await veths.create(

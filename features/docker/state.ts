@@ -145,6 +145,19 @@ export const appliedPlacementSchema = z.object({
   services,
   heldNetworks: z.array(heldNetwork).readonly(),
   otherNetworks: z.array(z.string()).readonly(),
+  paths: z.array(z.string()).readonly().optional(),
+});
+
+export const restartPolicySchema = z.object({
+  Name: z.string(),
+  MaximumRetryCount: z.number().default(0),
+});
+
+/** The restart policy that a container had before the router turned it off. */
+const suspendedPolicy = container.omit({ replica: true }).extend({ policy: restartPolicySchema });
+
+export const suspendedPoliciesSchema = z.object({
+  suspendedPolicies: z.array(suspendedPolicy).default([]),
 });
 
 const schema = z.object({
@@ -155,6 +168,7 @@ const schema = z.object({
   failedStarts: z.array(failedStart).default([]),
   /** The placements that this host has applied, keyed by project. */
   placements: z.array(z.tuple([z.string(), appliedPlacementSchema])).default([]),
+  ...suspendedPoliciesSchema.shape,
 });
 
 export type EndpointDnsSettings = Readonly<z.infer<typeof dns>>;
@@ -165,11 +179,20 @@ export type StoredLease = Readonly<z.infer<typeof lease>>;
 export type DockerNetworkSettings = Readonly<z.infer<typeof network>>;
 export type PendingContainerReconnect = Readonly<z.infer<typeof reconnection>>;
 export type FailedStart = Readonly<z.infer<typeof failedStart>>;
+export type RestartPolicy = Readonly<z.infer<typeof restartPolicySchema>>;
+export type SuspendedPolicy = Readonly<z.infer<typeof suspendedPolicy>>;
 export type DockerState = z.infer<typeof schema>;
 
 export const dockerStateSection: WorkloadStoreSectionSpec<DockerState> = {
   schema,
-  empty: { leases: [], networks: [], reconnections: [], failedStarts: [], placements: [] },
+  empty: {
+    leases: [],
+    networks: [],
+    reconnections: [],
+    failedStarts: [],
+    placements: [],
+    suspendedPolicies: [],
+  },
   leasedAddresses: ({ leases }) => leases,
 };
 

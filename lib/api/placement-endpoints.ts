@@ -17,6 +17,11 @@ export interface PlacementReport {
   readonly running: readonly Place[];
 }
 
+/** The label with the checksum of a held network's settings. */
+export const SETTINGS_LABEL = 'works.weave.settings';
+/** That label's value on a stand-in for a network that only other hosts' services use. */
+export const IDLE_SETTINGS = 'idle';
+
 /** A Docker network that the router creates, in the terms of Docker's API. */
 export interface HeldNetwork {
   readonly Name: string;
@@ -40,6 +45,11 @@ export interface AppliedPlacement {
   readonly heldNetworks: readonly HeldNetwork[];
   /** The names of the networks that Compose may create itself. */
   readonly otherNetworks: readonly string[];
+  /**
+   * The absolute paths by which Compose may know the project's first file. They tell its containers
+   * from those of another project with the same name. Earlier versions did not record them.
+   */
+  readonly paths?: readonly string[] | undefined;
 }
 
 export interface PlacementRequest {

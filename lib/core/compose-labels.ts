@@ -24,6 +24,10 @@ export function parseComposeProject(labels: Labels): string | null {
   return name === '' ? null : toProjectLabel(name);
 }
 
+/** Returns the absolute paths of the files from which Compose created a container. */
+export const parseComposeFiles = (labels: Labels): string[] =>
+  labels['com.docker.compose.project.config_files']?.split(',') ?? [];
+
 /** Returns a project's name as a DNS label. */
 export function toProjectLabel(name: string): string {
   if (name.length <= MAX_LABEL_CHARS && /^[a-z0-9_]([a-z0-9_-]*[a-z0-9_])?$/.test(name))

@@ -67,6 +67,7 @@ const listedContainer = z.object({
   State: z.string().catch(''),
   Labels: inspection.shape.Config.shape.Labels,
   HostConfig: z.object({ NetworkMode: z.string().catch('') }).nullish(),
+  NetworkSettings: z.object({ Networks: z.record(z.string(), z.unknown()).nullish() }).nullish(),
 });
 
 /** The reply to `GET /containers/json`. */

@@ -1,6 +1,7 @@
 /**
  * Knows where each Compose project's services belong. The placement that an admin has signed
  * decides. Without one, as in a network without a password, the one that this host applied does.
+ * No placement binds a host that the network has removed.
  */
 import type {
   AppliedPlacement,
@@ -12,6 +13,7 @@ import type { ComposeReplica } from '../../../lib/core/compose-labels.js';
 import { RequestError } from '../../../lib/core/errors.js';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
+import { isRevokedStatus } from '../../../lib/health/connection-problems.js';
 import type { DockerContext } from '../context.js';
 import { ProjectDirectory } from './project-directory.js';
 import { planPlacement, readSignedPlacements, type ServicesByHost } from './signed-placements.js';
@@ -38,9 +40,15 @@ export class PlacementBook {
     return this.#applied;
   }
 
+  /** Whether the network has removed this host, which then receives no further placement. */
+  get isRevoked(): boolean {
+    return isRevokedStatus(this.#context.members?.status);
+  }
+
   get signed(): ReadonlyMap<string, ServicesByHost> {
     const { members } = this.#context;
-    this.#cachedSigned ??= members === null ? new Map() : readSignedPlacements(members);
+    if (members === null || this.isRevoked) return new Map();
+    this.#cachedSigned ??= readSignedPlacements(members);
     return this.#cachedSigned;
   }
 
@@ -63,10 +71,17 @@ export class PlacementBook {
 
   /** Returns whether a service may run on a host. An unplaced project may run anywhere. */
   allows({ project, service }: ServiceId, host = this.#context.localPeer): boolean {
+    if (this.isRevoked) return true;
     const signed = this.signed.get(project);
     if (signed !== undefined) return signed.get(host)?.includes(service) === true;
     const applied = host === this.#context.localPeer ? this.#applied.get(project) : undefined;
     return applied?.services.includes(service) ?? true;
+  }
+
+  /** Returns whether a placement names a service for another host, and not for this one. */
+  isPlacedElsewhere(id: ServiceId): boolean {
+    if (this.allows(id)) return false;
+    return this.placesOf(id.project).some(({ services }) => services.includes(id.service));
   }
 
   nameOf(host: PeerName): string {

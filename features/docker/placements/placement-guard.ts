@@ -1,75 +1,81 @@
 /**
- * Keeps Compose services from starting on a host where they are not placed, and reports what
- * differs from a placement. See "Placements" in ../README.md.
+ * Keeps a Compose service from running here if it is placed on another host. It only reports any
+ * other container. See "Placements" in ../README.md.
  */
-import { formatPlaces } from '../../../lib/api/placement-endpoints.js';
-import { type ComposeReplica, parseComposeProject } from '../../../lib/core/compose-labels.js';
+import { IDLE_SETTINGS, SETTINGS_LABEL } from '../../../lib/api/placement-endpoints.js';
+import { parseComposeProject } from '../../../lib/core/compose-labels.js';
 import { errorFields, RequestError } from '../../../lib/core/errors.js';
 import { singleFlight } from '../../../lib/core/io/waiting.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
-import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
 import { type DockerContext, isWatched } from '../context.js';
+import { deferStart } from '../deferred-starts.js';
 import type { ListedContainer } from '../engine-client.js';
+import { toPublishedName } from '../network-entry.js';
 import { type LeaseOwnerContainer, SERVICE_NAME } from '../state.js';
-import type { PlacementBook, ServiceId } from './placement-book.js';
-
-const IN_DIRECTORY = "in the project's directory";
-const APPLY = `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`;
-
-const isAlive = (state: string): boolean => ['running', 'paused', 'restarting'].includes(state);
+import {
+  type ComposeNetwork,
+  isAlive,
+  type JudgedContainer,
+  judgeContainers,
+} from './judge-containers.js';
+import type { PlacementBook } from './placement-book.js';
+import { explainPlacement, findLocalProblems, findRemoteProblems } from './placement-problems.js';
+import { RestartPolicies } from './restart-policies.js';
 
 export class PlacementGuard {
   /** Reads the engines' state. Call this when a container or a placement has changed. */
   readonly scan = singleFlight(() =>
-    this.#scan().catch((error: unknown) => this.#logFailure(error)),
+    this.#scan().catch((error: unknown) => {
+      this.#hasFailed = true;
+      this.#logFailure(error);
+    }),
   );
+  readonly restartPolicies: RestartPolicies;
   readonly #context: DockerContext;
   readonly #book: PlacementBook;
   /** The IDs of the existing containers that this router has refused or stopped. */
   readonly #blockedIds = new Set<string>();
   /** The engines' containers and Compose's networks, as of the last scan. */
   #containers: readonly ListedContainer[] = [];
-  #networks: readonly { readonly name: string; readonly project: string }[] = [];
+  #networks: readonly ComposeNetwork[] = [];
+  #hasFailed = false;
 
   constructor(context: DockerContext, book: PlacementBook) {
     this.#context = context;
     this.#book = book;
+    this.restartPolicies = new RestartPolicies(context);
     context.env.health.watch(() => [
-      ...this.#findMisplacedHere(),
-      ...this.#findMisplacedElsewhere(),
-      ...this.#findUnapplied(),
-      ...this.#findNewNetworks(),
+      ...this.#findLocalProblems(),
+      ...findRemoteProblems(context, book),
     ]);
   }
 
   /**
    * Call this when a named container asks for an address. Docker 29, which sends that name, would
    * start the container without the network after a refusal by `assertMayJoin`.
-   * @throws {RequestError} `service-misplaced`
+   * @throws {RequestError} `service-misplaced` or `start-deferred`.
    */
   async assertMayStart(name: string): Promise<void> {
     if (this.#book.isEmpty) return;
-    const { engines, leases } = this.#context;
-    for (const lease of leases.list()) {
-      if (lease.container?.name === name) this.#assertRestoredAllowed(lease.container);
+    for (const { container } of this.#context.leases.list()) {
+      if (container?.name === name) this.#assertAnswerable(container);
     }
-    for (const socket of this.#listWatchedEngines()) {
-      const similar = await engines.listContainers(socket, { name: [name] });
-      this.#assertAllowed(similar.find((each) => each.name === name));
+    for (const { id, replica } of await this.#findMisplaced('name', name)) {
+      this.#blockedIds.add(id);
+      void this.scan();
+      const { reason, advice } = explainPlacement(this.#book, replica);
+      throw new RequestError('service-misplaced', `${reason}; ${advice}`, 409);
     }
   }
 
   /**
    * Call this when a container joins one of the plugin's networks. The engine has then locked the
    * container, but already lists its name with the endpoint.
-   * @throws {RequestError} `service-misplaced`
+   * @throws {RequestError} `service-misplaced` or `start-deferred`.
    */
   async assertMayJoin(networkId: string, endpointId: string): Promise<void> {
     if (this.#book.isEmpty) return;
     const { engines, leases } = this.#context;
-    this.#assertRestoredAllowed(leases.findByEndpoint(endpointId)?.container ?? null);
+    this.#assertAnswerable(leases.findByEndpoint(endpointId)?.container ?? null);
     for (const socket of this.#listWatchedEngines()) {
       const endpoints = Object.values((await engines.network(socket, networkId))?.Containers ?? {});
       const name = endpoints.find((each) => each.EndpointID === endpointId)?.Name;
@@ -77,33 +83,34 @@ export class PlacementGuard {
     }
   }
 
-  /** An engine that is restoring its containers answers nothing, but they have reservations. */
-  #assertRestoredAllowed(owner: LeaseOwnerContainer | null): void {
-    if (owner !== null && !isWatched(this.#context, owner.engine)) this.#assertAllowed(owner);
+  /** Returns whether a network replaces a bridge only so that starts on it can be refused. */
+  isStandIn(networkId: string): boolean {
+    const name = this.#context.networks.get(networkId)?.name;
+    return this.#book.heldNetworks.some(
+      ({ Name, Labels }) =>
+        toPublishedName(Name) === name && Labels[SETTINGS_LABEL] === IDLE_SETTINGS,
+    );
   }
 
-  #assertAllowed(container: LeaseOwnerContainer | undefined): void {
-    if (container?.replica === undefined || this.#book.allows(container.replica)) return;
-    this.#blockedIds.add(container.id);
-    void this.scan();
-    const { reason, advice } = this.#explain(container.replica);
-    throw new RequestError('service-misplaced', `${reason}; ${advice}`, 409);
+  /**
+   * An engine that is restoring its containers cannot say which project one comes from. If that
+   * matters, the router starts the container afterwards, and decides then.
+   */
+  #assertAnswerable(owner: LeaseOwnerContainer | null): void {
+    if (owner?.replica === undefined || isWatched(this.#context, owner.engine)) return;
+    if (this.#book.isPlacedElsewhere(owner.replica)) throw deferStart();
   }
 
-  /** Stops a misplaced container, which can start only on Docker's own networks. */
+  /** Stops a misplaced container that has started without a network of the plugin. */
   async handleStarted(id: string): Promise<void> {
     const { engines, env } = this.#context;
     try {
-      for (const socket of this.#book.isEmpty ? [] : this.#listWatchedEngines()) {
-        for (const container of this.#listMisplaced(
-          await engines.listContainers(socket, { id: [id] }),
-        )) {
-          this.#blockedIds.add(id);
-          await engines.halt(container);
-          env.log.warn('stopped a container that is not placed on this host', {
-            name: container.name,
-          });
-        }
+      for (const container of this.#book.isEmpty ? [] : await this.#findMisplaced('id', id)) {
+        this.#blockedIds.add(id);
+        await engines.kill(container);
+        env.log.warn('stopped a container that is placed on another host', {
+          name: container.name,
+        });
       }
     } catch (error) {
       this.#logFailure(error);
@@ -121,8 +128,7 @@ export class PlacementGuard {
    * list a container as running just after it has reported its death.
    */
   async recheck(): Promise<void> {
-    const isRunning = this.#listMisplaced().some(({ state }) => isAlive(state));
-    if (isRunning || this.#findNewNetworks().length > 0) await this.scan();
+    if (this.#hasFailed || this.#findLocalProblems().length > 0) await this.scan();
   }
 
   /** Withdraws the reports of a project's blocked containers. */
@@ -132,137 +138,73 @@ export class PlacementGuard {
     }
   }
 
+  async #findMisplaced(key: 'id' | 'name', value: string): Promise<JudgedContainer[]> {
+    const found: JudgedContainer[] = [];
+    for (const socket of this.#listWatchedEngines()) {
+      const similar = await this.#context.engines.listContainers(socket, { [key]: [value] });
+      const suspects = similar.filter(
+        (each) => each[key] === value && each.replica && this.#book.isPlacedElsewhere(each.replica),
+      );
+      if (suspects.length > 0)
+        found.push(...judgeContainers(this.#book, suspects, await this.#listNetworks(socket)));
+    }
+    return found.filter(({ verdict }) => verdict === 'misplaced');
+  }
+
+  async #listNetworks(socket: string): Promise<ComposeNetwork[]> {
+    const { engines, networks } = this.#context;
+    return (await engines.networks(socket)).flatMap(({ Name, Labels, Driver }) => {
+      const project = parseComposeProject(Labels ?? {});
+      const isWeave = networks.drivers.includes(Driver);
+      const isRelevant = project !== null && (isWeave || Driver === 'bridge');
+      return isRelevant ? { name: Name, project, isWeave } : [];
+    });
+  }
+
+  #judgeAll(): JudgedContainer[] {
+    return judgeContainers(this.#book, this.#containers, this.#networks);
+  }
+
+  #findLocalProblems() {
+    return findLocalProblems(this.#book, this.#judgeAll(), this.#networks, this.#blockedIds);
+  }
+
   #logFailure(error: unknown): void {
     this.#context.env.log.warn('failed to check the Compose placements', errorFields(error));
   }
 
   async #scan(): Promise<void> {
     const { engines, scope } = this.#context;
-    const sockets = this.#book.isEmpty || scope.isStopping ? [] : this.#listWatchedEngines();
+    this.#hasFailed = false;
+    const isIdle = (this.#book.isEmpty && this.restartPolicies.isEmpty) || scope.isStopping;
+    const sockets = isIdle ? [] : this.#listWatchedEngines();
     const containers = await Promise.all(sockets.map((socket) => engines.listContainers(socket)));
+    const networks = await Promise.all(sockets.map((socket) => this.#listNetworks(socket)));
     this.#containers = containers.flat();
-    if (sockets.length > 0 || (this.#book.isEmpty && !scope.isStopping)) this.#publishCopies();
-    const networks = await Promise.all(sockets.map((socket) => engines.networks(socket)));
-    this.#networks = networks.flat().flatMap(({ Name, Labels, Driver }) => {
-      const project = parseComposeProject(Labels ?? {});
-      return project === null || Driver !== 'bridge' ? [] : { name: Name, project };
-    });
+    this.#networks = networks.flat();
+    const judged = this.#judgeAll();
+    if (sockets.length > 0 || (this.#book.isEmpty && !scope.isStopping))
+      this.#publishCopies(judged);
+    const misplaced = judged.filter(({ verdict }) => verdict === 'misplaced');
+    await this.restartPolicies.update(sockets, misplaced);
   }
 
-  #publishCopies(): void {
+  #publishCopies(containers: readonly JudgedContainer[]): void {
     const book = this.#book;
     const copies = book.projects.flatMap((project) => {
-      const running = this.#containers.flatMap(({ replica, state }) =>
-        replica?.project === project && isAlive(state) && SERVICE_NAME.test(replica.service)
+      const running = containers.flatMap(({ replica, state, verdict }) =>
+        replica.project === project && isAlive(state) && verdict !== 'foreign'
           ? replica.service
           : [],
       );
       const applied = [...(book.applied.get(project)?.services ?? [])];
-      return book.concernsThisHost(project)
-        ? { project, applied, running: [...new Set(running)].sort() }
-        : [];
+      const names = [...new Set(running)].filter((service) => SERVICE_NAME.test(service));
+      return book.concernsThisHost(project) ? { project, applied, running: names.sort() } : [];
     });
     book.directory.publish(copies);
   }
 
   #listWatchedEngines(): string[] {
     return this.#context.engines.dockerSockets.filter((each) => isWatched(this.#context, each));
-  }
-
-  /** A host that a placement does not name may have an unrelated project of the same name. */
-  #listMisplaced(
-    containers = this.#containers,
-  ): (ListedContainer & { readonly replica: ComposeReplica })[] {
-    return containers.flatMap(({ replica, ...container }) => {
-      if (replica === undefined || this.#book.allows(replica)) return [];
-      const counts =
-        this.#book.concernsThisHost(replica.project) || this.#blockedIds.has(container.id);
-      return counts ? { ...container, replica } : [];
-    });
-  }
-
-  #explain({ project, service }: ServiceId): { reason: string; advice: string } {
-    const places = this.#book.placesOf(project);
-    const hosts = places.flatMap(({ host, services }) => (services.includes(service) ? host : []));
-    const subject = `the service ${toSafeWord(service)} of the project ${project}`;
-    if (hosts.length > 0)
-      return {
-        reason: `${subject} is placed on ${hosts.join(', ')}`,
-        advice: APPLY,
-      };
-    const where = this.#book.signed.has(project) ? 'an admin' : 'each host';
-    return {
-      reason: `${subject} is not placed on any host`,
-      advice: `add it to '${sh`weave compose ${formatPlaces(places)}`}', and run that on ${where}, ${IN_DIRECTORY}`,
-    };
-  }
-
-  #findMisplacedHere(): Problem[] {
-    return this.#listMisplaced().flatMap(({ id, name, state, replica }) => {
-      const isBlocked = this.#blockedIds.has(id);
-      if (!isBlocked && !isAlive(state)) return [];
-      const { reason, advice } = this.#explain(replica);
-      return COMPOSE_SERVICE_SPLIT.create(
-        `Docker/placement/${name}`,
-        `${reason}, ${isBlocked ? `so ${name} was kept from running here` : `but ${name} runs here`}`,
-        advice,
-      );
-    });
-  }
-
-  /** Another host may know its containers on Weave Net but not the placement, or the reverse. */
-  #findMisplacedElsewhere(): Problem[] {
-    const { containers, localPeer, mesh } = this.#context;
-    const { signed, directory } = this.#book;
-    const running = [
-      ...[...signed.keys()]
-        .flatMap((project) => directory.find(project))
-        .flatMap(({ host, project, running }) =>
-          running.map((service) => ({ host, project, service })),
-        ),
-      ...(signed.size === 0 ? [] : containers.list()).flatMap(({ origin, replica, health }) =>
-        replica === null || health === 'stopped' ? [] : { host: origin, ...replica },
-      ),
-    ];
-    const problems = running.flatMap(({ host, ...service }) => {
-      if (host === localPeer || !mesh.findPeer(host) || this.#book.allows(service, host)) return [];
-      const { reason, advice } = this.#explain(service);
-      const name = this.#book.nameOf(host);
-      return COMPOSE_SERVICE_SPLIT.create(
-        `Docker/placement/${name}/${service.service}.${service.project}`,
-        `${reason}, but runs on ${name}`,
-        advice === APPLY ? `on ${name}, ${advice}` : advice,
-      );
-    });
-    return [...new Map(problems.map((problem) => [problem.message, problem])).values()];
-  }
-
-  #findUnapplied(): Problem[] {
-    const { localPeer, mesh } = this.#context;
-    return [...this.#book.signed].flatMap(([project, placement]) => {
-      const own = { host: localPeer, applied: this.#book.applied.get(project)?.services ?? [] };
-      const others = this.#book.directory.find(project).filter(({ host }) => mesh.findPeer(host));
-      return [own, ...others].flatMap(({ host, applied }) => {
-        const placed = placement.get(host) ?? [];
-        if (`${[...placed].sort()}` === `${[...applied].sort()}`) return [];
-        const name = host === localPeer ? 'this host' : this.#book.nameOf(host);
-        return COMPOSE_SERVICE_SPLIT.create(
-          `Docker/placement/${name}/${project}`,
-          `the project ${project} has ${placed.join(', ') || 'no service'} placed on ${name}, but its copy there is set up for ${applied.join(', ') || 'none'}`,
-          `on ${name}, ${APPLY}`,
-        );
-      });
-    });
-  }
-
-  #findNewNetworks(): Problem[] {
-    return this.#networks.flatMap(({ name, project }) => {
-      if (this.#book.applied.get(project)?.otherNetworks.includes(name) !== false) return [];
-      return COMPOSE_SERVICE_SPLIT.create(
-        `Docker/placement/network/${name}`,
-        `the network ${name} of the placed project ${project} is a local bridge, so it does not reach other hosts`,
-        `${APPLY}; if the project no longer has it, run '${sh`docker network rm ${name}`}'`,
-      );
-    });
   }
 }

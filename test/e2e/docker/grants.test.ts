@@ -5,6 +5,8 @@
  *   host2  the hacked worker, whose attacker adds ports of its own to the bridge
  *   host3  an honest worker: `backup`, which the rule allows, and `report` on `private`
  *
+ * The last cases reuse these hosts, to check whose containers a placement may stop.
+ *
  * @suite ci
  * @tools docker iptables tcpdump
  * @safety
@@ -20,6 +22,7 @@ import {
   removeContainers,
   waitNoProblems,
 } from '../../support/lab/compose-hosts.js';
+import { testPlacementLimits } from '../../support/lab/placement-limits.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
@@ -213,5 +216,6 @@ e2e('a hacked worker gets only what it was granted', ['tcpdump'], async (lab, t)
     for (const [index, attempt] of controls.entries())
       assert.ok((await attempt()) > 0, `attack ${index}`);
   });
+  await testPlacementLimits(t, home, honest);
   await removeContainers(hosts);
 });

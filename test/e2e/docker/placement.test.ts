@@ -14,8 +14,10 @@ import {
   bootDockerHosts,
   connectHosts,
   createProject,
+  inspect,
   installCompose,
   move,
+  type ProjectShell,
   problemsOn,
   removeContainers,
   requireCompose,
@@ -164,42 +166,31 @@ for (const version of ['2.26.0', '5']) {
       await assertOneDatabase();
     });
 
-    await step('a new service runs nowhere until it is placed', async () => {
-      const added = `  cache: { ${REDIS}, networks: { default: { aliases: [db] } } }`;
-      for (const shell of [home, server]) {
-        const output = await shell(`echo '${added}' >>compose.yaml; ! docker compose up -d 2>&1`);
-        assert.match(
-          output,
-          /cache of the project shop is not placed.*weave compose host1=db host2=app/,
-        );
-      }
-      await assertOneDatabase();
-      assert.equal(await listRunning(host1), 'shop-db-1');
-      await waitForProblem(host1, /so shop-cache-1 was kept from running here/);
+    await step('a new service is reported until it is placed', async () => {
+      for (const shell of [home, server])
+        await shell(`echo '  cache: { ${REDIS} }' >>compose.yaml`);
+      await home('docker compose up -d');
+      await waitForProblem(host1, /cache .* is not placed on any host, but shop-cache-1 runs here/);
       assert.match(await server('! weave compose 2>&1'), /no host runs cache/);
-      for (const shell of [home, server]) await shell("sed -i 's/aliases: .db.//' compose.yaml");
-      const id = await host1.ok('docker ps -q');
-      await home('docker rm shop-cache-1');
+      const id = await host1.ok('docker ps -q -f name=db');
+      await home('docker rm -f shop-cache-1');
       await move(home, 'host1=db,cache host2=app');
       assert.equal(await listRunning(host1), 'shop-cache-1 shop-db-1');
       assert.equal(await host1.ok('docker ps -q -f name=db'), id, 'db was not recreated');
-      await server('docker rm shop-cache-1; weave compose; docker compose up -d');
+      await server('weave compose; docker compose up -d');
       await assertOneDatabase();
       await waitNoProblems(hosts);
     });
 
-    await step(
-      "a new service on Docker's own network is stopped, and that is reported",
-      async () => {
-        const added = `  queue: { ${REDIS}, networks: [back] }\nnetworks: { back: {} }`;
-        await server(`cp compose.yaml old; echo '${added}' >>compose.yaml; docker compose up -d`);
-        await waitForProblem(host2, /queue .* is not placed on any host, so shop-queue-1 was kept/);
-        await waitForProblem(host2, /network shop_back .* is a local bridge/);
-        await assertOneDatabase();
-        await server('mv old compose.yaml; docker rm shop-queue-1; docker network rm shop_back');
-        await waitNoProblems(hosts);
-      },
-    );
+    await step("a new service on Docker's own network is reported", async () => {
+      const added = `  queue: { ${REDIS}, networks: [back] }\nnetworks: { back: {} }`;
+      await server(`cp compose.yaml old; echo '${added}' >>compose.yaml; docker compose up -d`);
+      await waitForProblem(host2, /queue .* is not placed on any host, but shop-queue-1 runs/);
+      await waitForProblem(host2, /network shop_back .* is a local bridge/);
+      await server('mv old compose.yaml; docker rm -f shop-queue-1; docker network rm shop_back');
+      await assertOneDatabase();
+      await waitNoProblems(hosts);
+    });
 
     await step('a database arrives only after it has left', async () => {
       const left = await home('weave compose host1=cache host2=app,db');
@@ -245,6 +236,81 @@ for (const version of ['2.26.0', '5']) {
         await waitNoProblems(hosts);
       },
     );
+
+    const policyOf = (host: WholeHost, name: string): Promise<string> =>
+      inspect(host, name, '.HostConfig.RestartPolicy.Name');
+    const waitForPolicy = (host: WholeHost, name: string, policy: string) =>
+      waitFor(`the policy ${policy}`, 20_000, async () => (await policyOf(host, name)) === policy);
+    const logging = (name: string): string =>
+      `${IDLE}, restart: always, command: [sh, -c, "echo >>/log/${name}; exec sleep 900"], volumes: [./log:/log]`;
+    const jobFiles = {
+      'compose.yaml': `services:
+        job: { ${logging('job')} }
+        agent: { ${logging('agent')}, network_mode: host }`,
+    };
+    const [near, far] = [host1, host2].map((host) => createProject(host, 'jobs', jobFiles)) as [
+      ProjectShell,
+      ProjectShell,
+    ];
+
+    await step('a service on a bridge is refused before it can write', async () => {
+      await move(near, 'host1=job,agent host2=');
+      await waitFor('the placement', 20_000, () => far('weave compose | grep Wrote'));
+      const output = await far('! docker compose -f compose.yaml up -d job 2>&1');
+      assert.match(output, /did not read its placement|job of the project jobs is placed on host1/);
+      assert.match(
+        await far('! docker compose run --rm agent 2>&1'),
+        /this-service-is-placed-on-another-host/,
+      );
+      await far('test ! -e log/job; test ! -e log/agent');
+      await far(
+        'docker compose --profile "*" up -d; docker ps -aq -f name=jobs | xargs -r docker rm',
+      );
+      await waitNoProblems(hosts);
+    });
+
+    await step(
+      'another project with that name runs, even beside a service of its name',
+      async () => {
+        const services = `services:
+        other: { ${IDLE}, restart: always, command: sleep 900 }
+        agent: { ${IDLE}, restart: always, command: sleep 900, network_mode: host }`;
+        const other = createProject(host2, 'other', { 'compose.yaml': `name: jobs\n${services}` });
+        // An older Compose does not use a network that the router holds.
+        const started = version === '5' ? ['agent', 'other'] : ['agent'];
+        await other(`docker compose up -d ${started.join(' ')}`);
+        await waitForProblem(host2, /jobs-agent-1 is not from the files of the placed project/);
+        for (const name of started) {
+          assert.equal(await inspect(host2, `jobs-${name}-1`, '.State.Status'), 'running');
+          assert.equal(await policyOf(host2, `jobs-${name}-1`), 'always');
+        }
+        await other('docker compose rm -sf');
+      },
+    );
+
+    await step('a service that left cannot start, and returns with its policy', async () => {
+      await move(near, 'host1= host2=job,agent');
+      await near('! docker start jobs-job-1');
+      await waitForPolicy(host1, 'jobs-agent-1', 'no');
+      await waitFor('the departure', 20_000, () => move(far));
+      assert.match(await far("docker network inspect -f '{{.Driver}}' jobs_default"), /bridge/);
+      await near('weave compose host1=job,agent host2= || true');
+      await waitForPolicy(host1, 'jobs-agent-1', 'always');
+      await move(far);
+      await waitFor('the departure', 20_000, () => move(near));
+      assert.match(await listRunning(host1), /jobs-agent-1 jobs-job-1/);
+      await waitNoProblems(hosts);
+    });
+
+    await step('a reset restores the policies, even without a router', async () => {
+      await waitForPolicy(host2, 'jobs-agent-1', 'no');
+      await host2.ok('weave stop; weave reset --force --yes');
+      assert.equal(await policyOf(host2, 'jobs-agent-1'), 'always');
+      await move(near, 'host1= host2=job,agent');
+      await waitForPolicy(host1, 'jobs-agent-1', 'no');
+      await host1.ok('weave reset --yes');
+      assert.equal(await policyOf(host1, 'jobs-agent-1'), 'always');
+    });
     await removeContainers(hosts);
   });
 }
@@ -268,9 +334,9 @@ e2e('without a password, each host enforces the placement that it applied', [], 
     await server('! docker compose -f compose.yaml up -d 2>&1'),
     /did not read|placed on host1/,
   );
-  const output = await server(
-    `echo '  new: { ${IDLE} }' >>compose.yaml; ! docker compose up -d 2>&1`,
+  await server(`echo '  new: { ${IDLE} }' >>compose.yaml; docker compose up -d`);
+  await waitFor('the warning', 20_000, async () =>
+    /not placed on any host.*on each host/.test(await server('weave status || true')),
   );
-  assert.match(output, /not placed on any host.*on each host/);
   await removeContainers(hosts);
 });

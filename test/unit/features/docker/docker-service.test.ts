@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
 import { DockerService } from '../../../../features/docker/docker-service.js';
-import type { StoredLease } from '../../../../features/docker/state.js';
+import { dockerStateSection, type StoredLease } from '../../../../features/docker/state.js';
 import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
 import { fake, testContext } from '../../../support/context.js';
@@ -46,7 +46,7 @@ function makeService({
     config: { docker: { meshSocket, globalSocket: null }, engineSockets },
     workloadStore: {
       section: () => ({
-        loaded: { leases: stored, networks: [], reconnections: [], failedStarts: [] },
+        loaded: { ...dockerStateSection.empty, leases: stored },
         registerProvider: (part: string, list: () => unknown) => void kept.set(part, list),
         markDirty: () => {},
         flush: async () => {},

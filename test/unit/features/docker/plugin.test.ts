@@ -45,6 +45,8 @@ function container(name: string, state = 'exited'): ListedContainer {
     engine: 'x',
     state,
     networkMode: '',
+    networks: [],
+    composeFiles: [],
     replica,
   };
 }
@@ -180,7 +182,7 @@ class PluginRig {
       this.ipam,
       coordinator,
       fake({ waitUntilBound: async () => {} }),
-      { assertMayJoin: async () => {} },
+      { assertMayJoin: async () => {}, isStandIn: () => false },
     );
     this.#app = createPluginListener(context, scope, network, this.ipam);
   }
