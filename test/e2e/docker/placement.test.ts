@@ -272,15 +272,15 @@ for (const version of ['2.26.0', '5']) {
     await step(
       'another project with that name runs, even beside a service of its name',
       async () => {
-        const services = `services:
-        other: { ${IDLE}, restart: always, command: sleep 900 }
-        agent: { ${IDLE}, restart: always, command: sleep 900, network_mode: host }`;
-        const other = createProject(host2, 'other', { 'compose.yaml': `name: jobs\n${services}` });
-        // An older Compose does not use a network that the router holds.
-        const started = version === '5' ? ['agent', 'other'] : ['agent'];
-        await other(`docker compose up -d ${started.join(' ')}`);
+        const own = `${IDLE}, restart: always, command: sleep 900`;
+        // An older Compose refuses a network that the router holds, whichever project asks for it.
+        const network = version === '5' ? '' : ', network_mode: none';
+        const other = createProject(host2, 'other', {
+          'compose.yaml': `{ name: jobs, services: { other: { ${own}${network} }, agent: { ${own}, network_mode: host } } }`,
+        });
+        await other('docker compose up -d');
         await waitForProblem(host2, /jobs-agent-1 is not from the files of the placed project/);
-        for (const name of started) {
+        for (const name of ['agent', 'other']) {
           assert.equal(await inspect(host2, `jobs-${name}-1`, '.State.Status'), 'running');
           assert.equal(await policyOf(host2, `jobs-${name}-1`), 'always');
         }
