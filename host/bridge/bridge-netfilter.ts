@@ -12,6 +12,12 @@ import type { HostDeps } from '../linux/host-deps.js';
 const NETFILTER_MODULE = 'br_netfilter';
 /** A sysctl that exists only while br_netfilter is loaded. */
 const NETFILTER_SYSCTL = 'net/bridge/bridge-nf-call-iptables';
+/** The switches for all bridges. Loading the module turns them on. */
+const GLOBAL_SWITCHES = [
+  NETFILTER_SYSCTL,
+  'net/bridge/bridge-nf-call-ip6tables',
+  'net/bridge/bridge-nf-call-arptables',
+];
 
 export class BridgeNetfilter {
   readonly #bridge: string;
@@ -61,7 +67,16 @@ export class BridgeNetfilter {
     const { netns, sysctl } = this.#deps;
     const isLoaded = (): boolean => sysctl.read(netns.host, NETFILTER_SYSCTL) !== null;
     if (isLoaded()) return null;
-    if (this.#mayLoadModule) netns.loadModule(NETFILTER_MODULE);
+    if (this.#mayLoadModule) {
+      netns.loadModule(NETFILTER_MODULE);
+      // Otherwise, a FORWARD chain that drops by default would cut off the VMs on other bridges.
+      // Docker turns the switches on again when it needs them. Source: libnetwork,
+      // `enableBridgeNetFiltering`.
+      sysctl.writeAll(
+        netns.host,
+        GLOBAL_SWITCHES.map((key) => [key, '0']),
+      );
+    }
     this.#mayLoadModule = false;
     if (isLoaded()) return null;
     return `the kernel module ${NETFILTER_MODULE} is not loaded; run "modprobe ${NETFILTER_MODULE}", and add it to a file in /etc/modules-load.d to load it at boot`;

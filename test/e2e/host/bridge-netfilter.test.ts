@@ -50,6 +50,7 @@ END
 unshare --mount sh -ec 'mount --bind /bin/false $(command -v kmod)
   exec ${process.execPath} /run/program.mjs' 2>&1
 echo "after: $(setting)"
+echo "other bridges:" $(cat /proc/sys/net/bridge/bridge-nf-call-*)
 `;
 
 test('the router loads br_netfilter without modprobe and re-enables nf_call_iptables if it is turned off', async (t) => {
@@ -61,4 +62,5 @@ test('the router loads br_netfilter without modprobe and re-enables nf_call_ipta
   const repair = 're-enabled netfilter on the bridge after another program disabled it\n';
   assert.ok(said.includes(`${whole.repeat(3)}${repair}repaired: true fault: null\n`), said);
   assert.match(said, /after: 1/, said);
+  assert.match(said, /other bridges: 0 0 0/, said);
 });
