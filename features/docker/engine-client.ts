@@ -8,7 +8,7 @@ import { existsSync, statSync } from 'node:fs';
 import * as z from 'zod';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
 import { parseComposeFiles, parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { DOCKER_GATEWAY_BRIDGE, planGateway } from '../../lib/core/docker-gateway.js';
+import { DOCKER_GATEWAY_BRIDGE, hasWeaveIpv6, planGateway } from '../../lib/core/docker-gateway.js';
 import { errorText, WeaveError } from '../../lib/core/errors.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { waitAtMost } from '../../lib/core/io/waiting.js';
@@ -279,21 +279,36 @@ export class DockerEngineClient {
   }
 
   /**
-   * Creates the gateway network with IPv6. The engine refuses to delete one that is in use.
+   * Creates the gateway network. The engine refuses to delete one that is in use.
    * @throws {WeaveError} `container-engine-failed`
    */
-  async replaceGateway(socket: string, replaced: DockerNetwork | null): Promise<void> {
+  async replaceGateway(
+    socket: string,
+    replaced: DockerNetwork | null,
+    hasIpv6 = true,
+  ): Promise<void> {
     if (replaced !== null) await change(socket, 'DELETE', `/networks/${replaced.Id}`);
-    const { options, subnets } = planGateway(replaced, true);
+    const { options, subnets } = planGateway(replaced, hasIpv6);
     const json = {
       Name: DOCKER_GATEWAY_BRIDGE,
       CheckDuplicate: true,
       Driver: 'bridge',
-      EnableIPv6: true,
+      EnableIPv6: hasIpv6,
       Options: Object.fromEntries(options),
       IPAM: { Driver: 'default', Config: subnets.map((Subnet) => ({ Subnet })) },
     };
     await change(socket, 'POST', '/networks/create', json, HTTP_CONFLICT);
+  }
+
+  /**
+   * Takes back the IPv6 that Weave Net gave the gateway network, unless containers still use that.
+   * @throws {WeaveError} `container-engine-failed`
+   */
+  async restoreGateway(socket: string): Promise<void> {
+    const gateway = await this.network(socket, DOCKER_GATEWAY_BRIDGE);
+    if (gateway === null || !hasWeaveIpv6(gateway)) return;
+    if (Object.keys(gateway.Containers ?? {}).length === 0)
+      await this.replaceGateway(socket, gateway, false);
   }
 
   /**

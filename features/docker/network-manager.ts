@@ -196,8 +196,9 @@ export class DockerNetworkManager {
             problems.push(`cannot remove the Docker network "${Name}": ${errorText(error)}`);
           });
         }
+        await this.#engines.restoreGateway(socket);
       } catch (error) {
-        problems.push(`cannot list the Docker networks: ${errorText(error)}`);
+        problems.push(`cannot clean up the Docker networks: ${errorText(error)}`);
       }
     }
     return problems;

@@ -48,6 +48,7 @@ export async function removeNetworks(
         const plugin = await listen({ kind: 'unix', path: pluginSocket }, acknowledge, () => {});
         await engines.deleteNetwork(socket, Id).finally(() => plugin.close());
       }
+      await engines.restoreGateway(socket);
     } catch (error) {
       problems.push(`cannot remove Weave Net's Docker networks: ${errorText(error)}`);
     }

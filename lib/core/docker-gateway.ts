@@ -22,6 +22,10 @@ export interface GatewayNetwork {
   };
 }
 
+/** Returns whether a gateway network got its IPv6 from Weave Net. */
+export const hasWeaveIpv6 = ({ IPAM }: GatewayNetwork): boolean =>
+  IPAM.Config?.some(({ Subnet }) => Subnet === IPV6_SUBNET) === true;
+
 /** Returns the settings of a new gateway network, which keeps those of the one that it replaces. */
 export function planGateway(replaced: GatewayNetwork | null, hasIpv6: boolean) {
   const options = Object.entries(replaced?.Options ?? DEFAULT_OPTIONS).filter(

@@ -274,5 +274,11 @@ e2e('Docker networks with IPv6', [], async (lab, t) => {
     await host1.ok('nft flush ruleset ip6');
     await assert.rejects(ask(host2, '2001:db8::1'), /refused/, SAFETY_VIOLATION);
   });
+
+  await t.test('a reset takes IPv6 off the gateway network again', async () => {
+    const hasIpv6 = "docker network inspect -f '{{.EnableIPv6}}' docker_gwbridge";
+    assert.match(await host1.ok(hasIpv6), /true/);
+    assert.match(await host1.ok(`weave reset --yes >&2; ${hasIpv6}`), /false/);
+  });
   await removeContainers(hosts);
 });
