@@ -21,7 +21,7 @@ export interface ComposeNetwork {
  * - `doubtful`: its service is placed on other hosts, but this host doesn't know the project's file.
  * - `foreign`: it comes from other files than the placed project, and is on none of its networks.
  */
-export type Verdict = 'allowed' | 'misplaced' | 'unplaced' | 'doubtful' | 'foreign';
+type Verdict = 'allowed' | 'misplaced' | 'unplaced' | 'doubtful' | 'foreign';
 
 export type JudgedContainer = ListedContainer & {
   readonly replica: ComposeReplica;
