@@ -82,7 +82,9 @@ test('a network that Docker refuses to delete is reported, and the others are st
     t,
     join(createDirectory(t), 'docker'),
     ({ method, url }, response) => {
-      if (method === 'GET') {
+      if (url === '/networks/docker_gwbridge') {
+        response.writeHead(404).end();
+      } else if (method === 'GET') {
         response.end(JSON.stringify(networks.find(({ Id }) => url?.endsWith(Id)) ?? networks));
       } else if (url === '/networks/busy') {
         response.writeHead(403).end('{"message":"has active endpoints"}');
