@@ -90,7 +90,7 @@ function describeNetwork(
   ];
 }
 
-/** Finds the misplaced services of other hosts, and the hosts that have yet to apply a placement. */
+/** Finds misplaced services on other hosts, and hosts that have yet to apply a placement. */
 export const findRemoteProblems = (context: DockerContext, book: PlacementBook): Problem[] => [
   ...findMisplacedElsewhere(context, book),
   ...findUnapplied(context, book),
