@@ -1,6 +1,7 @@
 /**
  * Installs Weave Net on hosts that already run other network programs.
  *
+ * @suite ci
  * @tools busybox dnsmasq docker iptables socat tailscale ufw wireguard
  */
 import { e2e } from '../../support/e2e.js';

@@ -35,7 +35,7 @@ const START_MS = 15_000;
 /** Prints the host's network settings. It omits priorities, which the kernel may choose. */
 const SHOW_HOST = `{ ip -4 rule; ip -6 rule; } | cut -f2; ip -4 route show table all; ip -4 -brief address
   nft --stateless list ruleset 2>/dev/null; cat /etc/hosts /etc/resolv.conf
-  sysctl -a -r '^net\\.(bridge|core|ipv[46])\\.' 2>/dev/null | grep -v '\\.veth'`;
+  sysctl -a -r '^net\\.(bridge|core|ipv[46])\\.' 2>/dev/null | grep -v -e '\\.veth' -e stable_secret`;
 
 type Shell = (script: string) => Promise<string>;
 
