@@ -1,17 +1,18 @@
 /**
  * Replays the saved scenarios on real hosts. See README.md in this directory.
  *
- * @tools busybox conntrack dnsmasq iptables socat
+ * @tools busybox conntrack dnsmasq iptables socat tailscale ufw wireguard
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.js';
 import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
 import { projectRoot } from '../support/vectors.js';
 import { formatFailure } from './report.js';
 import { runScenario } from './run-scenario.js';
 import { listSavedScenarios } from './scenario-file.js';
 
-const TOOLS = ['nft', 'busybox', 'conntrack', 'dnsmasq', 'iptables', 'socat'];
+const TOOLS = ['nft', 'conntrack', ...NEIGHBOUR_PROGRAMS];
 /** Scenarios spend much of their time waiting for timers, so three can share two cores. */
 const CONCURRENCY = 3;
 
