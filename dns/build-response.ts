@@ -99,6 +99,7 @@ export function classifyDnsQuery(
   if (isProbe(query.name)) return error('REFUSED');
   const content = zone.resolve(query.name, query.type);
   if (content.kind === 'forward') return { kind: 'forward', query };
+  if (parsed.localError !== null) return error(parsed.localError);
   return { kind: 'answer', query, content, isError: false };
 }
 

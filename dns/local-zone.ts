@@ -122,10 +122,11 @@ export class LocalDnsZone {
    * `dns-packet` names it, such as `A` or `UNKNOWN_65`.
    */
   resolve(name: string, type: string): DnsZoneLookupResult {
-    // Always forward DS queries, because a domain's DS records are stored in its parent zone.
-    // Queries for the root are forwarded too.
-    if (type === 'DS' || name === ROOT_DOMAIN) return FORWARD;
-    if (isWithinDomain(name, this.#options.domain)) return this.#resolveLocal(name, type);
+    const { domain } = this.#options;
+    const isLocal = isWithinDomain(name, domain);
+    // A zone's DS records are stored in its parent zone, which is ours only below the domain.
+    if ((type === 'DS' && (!isLocal || name === domain)) || name === ROOT_DOMAIN) return FORWARD;
+    if (isLocal) return this.#resolveLocal(name, type);
     if (isSingleLabel(name)) return this.#resolveSingleLabel(name, type);
     if (REVERSE_TREES.some(({ root }) => isWithinDomain(name, root))) {
       return this.#resolveReverse(name, type);

@@ -4,6 +4,7 @@
  */
 import { DNSSEC_OK, decode } from 'dns-packet';
 import { canonicalizeDomainName } from '../lib/core/domain-name.js';
+import { type Ip, ipFromBytes } from '../lib/core/ip.js';
 
 export const DNS_HEADER_BYTES = 12;
 /** Maximum size of a UDP response to a client that does not use EDNS (RFC 1035). */
@@ -31,7 +32,7 @@ export interface DnsQuery {
    * parsed as queries.
    */
   readonly flags: number;
-  /** The queried name, in lower case and with a trailing dot. */
+  /** The queried name, in lower case and with a trailing dot. See `readQuestionName`. */
   readonly name: string;
   /** The query type as `dns-packet` names it, such as `A` or `UNKNOWN_65`. */
   readonly type: string;
@@ -42,10 +43,12 @@ export interface DnsQuery {
 }
 
 export type DnsQueryParseResult =
-  | { readonly kind: 'query'; readonly query: DnsQuery }
   /**
-   * An invalid query. The response carries `rcode`, and echoes the question if it could be decoded.
+   * A well-formed query. If this server lacks its class or EDNS version, `localError` is the
+   * response for a local name. Other names are forwarded all the same.
    */
+  | { readonly kind: 'query'; readonly query: DnsQuery; readonly localError: Rcode | null }
+  /** An invalid query. The response carries `rcode`, and no question. */
   | { readonly kind: 'error'; readonly rcode: Rcode; readonly query: DnsQuery }
   | { readonly kind: 'ignore'; readonly reason: 'short' | 'response' };
 
@@ -60,8 +63,12 @@ export interface RawDnsRecord {
 }
 
 export const OPT = 41;
+/** The size of the data in A and AAAA records, by record type. */
+const ADDRESS_BYTES: Readonly<Record<number, number>> = { 1: 4, 28: 16 };
 const QR = 0x8000;
 const OPCODE = 0x7800;
+/** The start of a message with one question for the root, up to the question's type. */
+const ROOT_QUESTION_HEAD = Buffer.from([0, 0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]);
 
 /** Parses and validates a DNS query. It never throws. */
 export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
@@ -78,24 +85,20 @@ export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
     question: new Uint8Array(0),
     edns: null,
   };
-  const error = (rcode: Rcode, query = blank): DnsQueryParseResult => ({
-    kind: 'error',
-    rcode,
-    query,
-  });
+  const error = (rcode: Rcode): DnsQueryParseResult => ({ kind: 'error', rcode, query: blank });
   if ((flags & OPCODE) !== 0) return error('NOTIMP');
   if (bytes.readUInt16BE(4) !== 1) return error('FORMERR');
   const questionEnd = endOfQuestion(bytes);
   const opts = listRawRecords(bytes)?.filter(({ type }) => type === OPT);
   if (questionEnd === null || opts === undefined || opts.length > 1) return error('FORMERR');
-  // Decode a copy that has only the question, by zeroing the record counts in its header.
-  const head = Buffer.from(bytes.subarray(0, questionEnd)).fill(0, 6, DNS_HEADER_BYTES);
-  const [asked] = decode(head).questions ?? [];
+  const head = Buffer.from(bytes.subarray(0, questionEnd));
+  // `dns-packet` only names the type and class, because it cannot represent every label.
+  const [asked] = decode(Buffer.concat([ROOT_QUESTION_HEAD, head.subarray(-4)])).questions ?? [];
   if (asked === undefined) return error('FORMERR');
   const [opt] = opts;
   const query: DnsQuery = {
     ...blank,
-    name: canonicalizeDomainName(asked.name),
+    name: readQuestionName(head),
     type: asked.type,
     class: asked.class ?? 'IN',
     question: head.subarray(DNS_HEADER_BYTES),
@@ -107,9 +110,25 @@ export function parseDnsQuery(bytes: Buffer): DnsQueryParseResult {
       : null,
   };
   const ednsVersion = ((opt?.ttl ?? 0) >>> 16) & 255;
-  if (ednsVersion > 0) return error('BADVERS', query);
-  if (query.class !== 'IN' && query.class !== 'ANY') return error('REFUSED', query);
-  return { kind: 'query', query };
+  if (ednsVersion > 0) return { kind: 'query', query, localError: 'BADVERS' };
+  const isInternet = query.class === 'IN' || query.class === 'ANY';
+  return { kind: 'query', query, localError: isInternet ? null : 'REFUSED' };
+}
+
+/**
+ * Returns the question's name as text. A label can contain any byte (RFC 2181 11), so characters
+ * that would give the text another meaning are escaped as in a zone file: the dot, the backslash,
+ * and the Kelvin sign, whose lower case is an ASCII `k`.
+ */
+function readQuestionName(bytes: Buffer): string {
+  const escapeBytes = (character: string): string =>
+    Array.from(Buffer.from(character), (byte) => `\\${`${byte}`.padStart(3, '0')}`).join('');
+  const labels: string[] = [];
+  for (let at = DNS_HEADER_BYTES; bytes[at]; at += 1 + (bytes[at] as number)) {
+    const label = bytes.toString('utf8', at + 1, at + 1 + (bytes[at] as number));
+    labels.push(label.replace(/[.\\\u212a]/g, escapeBytes));
+  }
+  return canonicalizeDomainName(labels.join('.'));
 }
 
 /**
@@ -139,10 +158,13 @@ export function listRawRecords(bytes: Buffer): RawDnsRecord[] | null {
   return records;
 }
 
+/** Returns the address in an A or AAAA record, or null for any other record. */
+export const readRawAddress = ({ type, data }: RawDnsRecord): Ip | null =>
+  data.length === ADDRESS_BYTES[type] ? ipFromBytes(data) : null;
+
 /**
  * Returns the end offset of the question, or null if its name is invalid. The name cannot be
- * compressed, because no name precedes it. Labels must not contain dots, because such a dot would
- * look like a label separator once the name is converted to a string.
+ * compressed, because no name precedes it.
  */
 function endOfQuestion(bytes: Buffer): number | null {
   let at = DNS_HEADER_BYTES;
@@ -150,7 +172,6 @@ function endOfQuestion(bytes: Buffer): number | null {
     const length = bytes[at];
     if (length === undefined || length > 63) return null;
     if (length === 0) break;
-    if (bytes.subarray(at + 1, at + 1 + length).includes(0x2e)) return null;
     at += 1 + length;
     if (at - DNS_HEADER_BYTES > 254) return null;
   }

@@ -8,11 +8,11 @@ import type { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
 import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
 import { listenForDnsOverTcp } from '../../../dns/io/tcp-listener.js';
 import { type DnsSocketListener, listenForDnsOverUdp } from '../../../dns/io/udp-listener.js';
-import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
+import { listRawRecords, parseDnsQuery, readRawAddress } from '../../../dns/parse-query.js';
 import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.js';
 import type { Clock } from '../../../lib/core/clock.js';
 import { isSingleLabel } from '../../../lib/core/domain-name.js';
-import { type Ip, ipFromBytes } from '../../../lib/core/ip.js';
+import type { Ip } from '../../../lib/core/ip.js';
 import { openInetSocket } from '../../../lib/sys/inet-socket.js';
 import type { ContainerZone } from './container-zone.js';
 import { DOCKER_RESOLVER, FORWARDING_SOURCE, ROUTER_RESOLVER } from './dns-diversion.js';
@@ -28,8 +28,6 @@ const FORWARD_TIMEOUT_MS = 10_000;
 const LOCAL_TIMEOUT_MS = 200;
 /** The TTL of Docker's own records, which tells them from those of an upstream server. */
 const DOCKER_TTL_SECONDS = 600;
-/** The size of the data in A and AAAA records, by record type. */
-const ADDRESS_BYTES: Readonly<Record<number, number>> = { 1: 4, 28: 16 };
 
 interface ContainerResolverDeps {
   readonly zone: ContainerZone;
@@ -181,7 +179,7 @@ export class ContainerResolver {
 
 /** Returns the addresses of Docker's own containers in a response. A malformed one has none. */
 function listAddresses(response: Buffer): Ip[] {
-  return (listRawRecords(response) ?? []).flatMap(({ type, ttl, data }) =>
-    data.length === ADDRESS_BYTES[type] && ttl === DOCKER_TTL_SECONDS ? ipFromBytes(data) : [],
+  return (listRawRecords(response) ?? []).flatMap((record) =>
+    record.ttl === DOCKER_TTL_SECONDS ? (readRawAddress(record) ?? []) : [],
   );
 }

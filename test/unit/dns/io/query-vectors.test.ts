@@ -90,6 +90,7 @@ const DIFFERENCES: Readonly<Record<string, Difference>> = {
   'tombstoned name': negative(SOA, 'NXDOMAIN'),
   'AAAA of an unknown name': negative(SOA, 'NXDOMAIN'),
   'domain apex A': negative('the domain exists', 'NOERROR'),
+  'DS of a known name goes upstream': negative('this server has the parent zone', 'NOERROR'),
   'class CH': { why: 'we have no data of other classes', check: rcodeIs('REFUSED') },
   'opcode STATUS': { why: 'RFC 1035 4.1.1', check: rcodeIs('NOTIMP') },
   'two questions': { why: 'RFC 9619', check: rcodeIs('FORMERR') },

@@ -44,6 +44,9 @@ async function withUpstream(t: TestContext, timeoutMs = 5000) {
   return { upstream, rig };
 }
 
+/** The question `weave.local. IN A`. */
+const LOCAL_QUESTION = '057765617665056c6f63616c0000010001';
+
 test('malformed DNS queries are counted and either dropped or answered with an error code', async (t) => {
   const rig = await DnsServerFixture.start(t);
   const cases: readonly (readonly [string, string, string | null])[] = [
@@ -55,7 +58,6 @@ test('malformed DNS queries are counted and either dropped or answered with an e
       `123401000001000000000000${`09${'61'.repeat(9)}`.repeat(30)}0000010001`,
       'FORMERR',
     ],
-    ['a dot within a label', '12340100000100000000000003612e620000010001', 'FORMERR'],
     ['records that are not there', `1234010000010000ffffffff${QUESTION}`, 'FORMERR'],
     [
       'two OPT records',
@@ -64,7 +66,7 @@ test('malformed DNS queries are counted and either dropped or answered with an e
     ],
     [
       'EDNS of a version to come',
-      `123401000001000000000001${QUESTION}0000291000000100000000`,
+      `123401000001000000000001${LOCAL_QUESTION}0000291000000100000000`,
       'NOERROR',
     ],
     ['an update', `123428000001000000000000${QUESTION}`, 'NOTIMP'],
@@ -75,7 +77,7 @@ test('malformed DNS queries are counted and either dropped or answered with an e
     const answer = await rig.udp(fromHex(hex), rcode === null ? 100 : undefined);
     assert.equal(answer === null ? null : decodeAnswer(answer).rcode, rcode, what);
   }
-  const newer = fromHex(`123401000001000000000001${QUESTION}0000291000000100000000`);
+  const newer = fromHex(`123401000001000000000001${LOCAL_QUESTION}0000291000000100000000`);
   const [opt] = decodeAnswer((await rig.udp(newer)) as Buffer).additionals ?? [];
   assert.equal((opt as { extendedRcode?: number } | undefined)?.extendedRcode, 1, 'BADVERS');
   const { drops, queries } = rig.server.status().counts;
