@@ -5,6 +5,7 @@
  * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import { NFT_TABLE } from '../lib/api/host-resource-names.js';
 import { formatUniqueSubnets } from '../lib/core/cidr-validation.js';
 import { errorCode, errorText, isResourceExhaustion } from '../lib/core/errors.js';
@@ -12,8 +13,10 @@ import { cidrContains, isIpv6, parseCidr } from '../lib/core/ip.js';
 import type { Problem } from '../lib/core/problem.js';
 import { LISTENER_FAILED } from '../lib/core/problems.js';
 import { RULES_NOT_ENFORCED } from '../lib/health/problems.js';
+import { Conntrack } from '../lib/sys/netlink/conntrack.js';
 import type { Bridge } from './bridge/bridge.js';
 import { buildBridgeTable } from './firewall/bridge-rules.js';
+import { listRedirectedAddresses } from './firewall/dns-redirect-rules.js';
 import { buildHostGuardRules } from './firewall/host-guard-rules.js';
 import { buildHostTable } from './firewall/host-ruleset.js';
 import { TABLES } from './firewall/layout.js';
@@ -22,7 +25,6 @@ import {
   listLanBridges,
   listUnattachedPorts,
 } from './firewall/link-roles.js';
-import { listRedirectedAddresses } from './firewall/nat-rules.js';
 import type { ManagedNftTables, NftTableManager } from './firewall/nft-table-manager.js';
 import { NFT_TABLE_RENDERER, type NftTableSpec } from './firewall/nft-table-spec.js';
 import { buildArpTable } from './firewall/port-input-rules.js';
@@ -179,12 +181,26 @@ export class HostFirewall {
     await this.apply();
   }
 
-  async setDnsRedirect(server: DnsRedirect): Promise<void> {
-    if (this.#isApplied(server, this.#dnsRedirect)) return;
+  /** Returns whether the kernel has the rules, which it lacks before `start` or without NAT. */
+  async setDnsRedirect(server: DnsRedirect): Promise<boolean> {
+    const isNew = !isDeepStrictEqual(server, this.#dnsRedirect);
+    if (isNew) this.#dnsRedirectError = null;
     this.#dnsRedirect = server;
     this.#thirdPartyChains.dnsPort = server.port;
-    this.#dnsRedirectError = null;
-    await this.apply();
+    if (isNew || !this.#managedTables.isSettled) await this.apply();
+    return this.#managedTables.isRunning && this.#dnsRedirectError === null;
+  }
+
+  /** Leaves port 53 to other DNS servers, including the flows that were being redirected. */
+  async removeDnsRedirect(): Promise<void> {
+    const server = this.#dnsRedirect;
+    const addresses = listRedirectedAddresses(server);
+    if (server === null || addresses.length === 0) return;
+    if (!(await this.setDnsRedirect({ ...server, addresses: [], yielded: [] }))) return;
+    Conntrack.deleteFlows(
+      ({ port, to, replyPort }) =>
+        port === server.clientPort && replyPort() === server.port && addresses.includes(to()),
+    );
   }
 
   /** Returns whether a setting is unchanged, and the kernel has accepted the rules for it. */
@@ -224,7 +240,7 @@ export class HostFirewall {
    */
   #disableDnsRedirect(error: unknown): boolean {
     if (isTransient(error)) return false;
-    const hadRedirect = this.#hasDnsRedirect;
+    const hadRedirect = listRedirectedAddresses(this.#usableDnsRedirect).length > 0;
     this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
     this.#dnsRedirectRetryAtMs = this.#context.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
     return hadRedirect;
@@ -280,7 +296,7 @@ export class HostFirewall {
     const existingBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
     const lanBridgeIndexes = listLanBridges(links, config);
     const exposures = this.#withDerivedIpv6();
-    const dnsRedirect = this.#hasDnsRedirect ? this.#dnsRedirect : null;
+    const dnsRedirect = this.#usableDnsRedirect;
     const usesNat =
       this.#thirdPartyChains.hasNat ||
       // Assume that other software uses NAT if any Docker network exists.
@@ -349,8 +365,9 @@ export class HostFirewall {
     );
   }
 
-  get #hasDnsRedirect(): boolean {
-    return this.#dnsRedirectError === null && (this.#dnsRedirect?.addresses ?? []).length > 0;
+  get #usableDnsRedirect(): DnsRedirect | null {
+    const isUsable = this.#dnsRedirectError === null && this.#dnsRedirect?.addresses.length !== 0;
+    return isUsable ? this.#dnsRedirect : null;
   }
 
   #networks(): string[] {

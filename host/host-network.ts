@@ -315,9 +315,17 @@ export class HostNetwork {
     return this.#firewall.applyTransitRules();
   }
 
-  /** Redirects DNS queries to the port that the DNS server listens on. Idempotent. */
-  setDnsRedirect(server: DnsRedirect): Promise<void> {
+  /**
+   * Redirects DNS queries to the port that the DNS server listens on, and returns whether the
+   * kernel has the rules. Idempotent.
+   */
+  setDnsRedirect(server: DnsRedirect): Promise<boolean> {
     return this.#queue.run(() => this.#firewall.setDnsRedirect(server));
+  }
+
+  /** Call this only after the data plane has stopped, because it may admit workers to port 53. */
+  removeDnsRedirect(): Promise<void> {
+    return this.#queue.run(() => this.#firewall.removeDnsRedirect());
   }
 
   /**

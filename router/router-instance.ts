@@ -81,6 +81,10 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
   const enforcement = new Enforcement(hostContext);
+  // This runs after the data plane has stopped. In a take-over, the data plane keeps running.
+  base.scope.add('DNS redirect', async () => {
+    if (!base.linger.isHandingOver) await host.removeDnsRedirect();
+  });
   const [dataPlane] = await Promise.all([
     loadDataPlane(hostContext),
     preloadWorkloadModules(config),
@@ -149,6 +153,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   lifecycle.throwIfAborted();
   await workloads.dnsListening;
   if (hadFirewall) await host.setUpFirewall();
+  await workloads.names?.server.redirector.update();
   peers.watchNetworkChanges();
 
   // 5. Start the local services. Network policies come before anything that can add a pod.

@@ -36,7 +36,7 @@ import { DnsQueryLimiter } from '../query-limiter.js';
 import { isNameServerAddress } from '../resolv-conf.js';
 import { UpstreamResolvers } from '../upstream-resolvers.js';
 import { DnsClientAllowlist } from './client-allowlist.js';
-import { DnsForwarder } from './forwarder.js';
+import { DnsForwarder, type OtherDnsServers } from './forwarder.js';
 import { DnsListeners, type DnsListenOptions } from './listeners.js';
 import type { DnsTransport } from './query-upstream.js';
 import { ResolvConfWatcher } from './resolv-conf-watcher.js';
@@ -70,7 +70,8 @@ export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   readonly random: Random;
   readonly log: Logger;
   /** Called when the listening addresses or the listening port change. */
-  readonly onListenAddressesChanged?: (addresses: readonly string[]) => void;
+  readonly onListenAddressesChanged?: () => void;
+  readonly otherServers?: OtherDnsServers;
   /** Called for each answered query, with the time from receiving it to sending the response. */
   readonly onAnswered?: (durationMs: number) => void;
 }
@@ -136,12 +137,15 @@ export class DnsServer {
   readonly #listeners: DnsListeners;
   readonly #resolvConf: ResolvConfWatcher | null;
   readonly #resolvConfPath: string | null;
+  readonly #domain: string;
+  #isAskingAboutDomain = false;
   #configuredUpstreams: readonly string[] = [];
   #refreshTimer: PeriodicTask | null = null;
 
   constructor(options: DnsServerOptions, deps: DnsServerDeps) {
-    const { clock, random, log } = deps;
+    const { random, log } = deps;
     this.#deps = deps;
+    this.#domain = options.domain;
     this.#listenOptions = options.listen;
     this.#clientAllowlist = new DnsClientAllowlist(options.allowedClientCidrs);
     this.#queryLimiter = new DnsQueryLimiter((address) => this.#clientAllowlist.isAllowed(address));
@@ -152,7 +156,7 @@ export class DnsServer {
     const { upstreamTimeoutMs: timeoutMs, upstreamPort, ttlSeconds } = options;
     this.#forwarder = new DnsForwarder(
       { timeoutMs, upstreamPort },
-      { upstreams: this.#upstreams, counters: this.#counters, clock, random },
+      { ...deps, upstreams: this.#upstreams, counters: this.#counters },
     );
     const zone = { domain: options.domain, ttlSeconds };
     this.#zoneForIpv4Clients = new LocalDnsZone({ ...zone, hidesDerivedIpv6: true }, deps);
@@ -198,13 +202,9 @@ export class DnsServer {
     const describe = (): string => `${this.#listeners.addresses} ${this.port}`;
     const before = describe();
     await this.#listeners.refresh();
-    // If the listening addresses have changed, filter the list of upstream resolvers again. This
-    // ensures that the server never forwards queries to one of its own addresses.
-    if (describe() !== before) {
-      this.#setUpstreams(this.#configuredUpstreams);
-      this.#deps.onListenAddressesChanged?.(this.#listeners.addresses);
-    }
-    this.#probeForLoops();
+    // Filter the upstream resolvers again, so that the server never forwards queries to itself.
+    this.#setUpstreams(this.#configuredUpstreams);
+    if (describe() !== before) this.#deps.onListenAddressesChanged?.();
   }
 
   /**
@@ -213,6 +213,7 @@ export class DnsServer {
    */
   #answersOnPort53(address: string): boolean {
     if (!this.#listeners.addresses.includes(address)) return false;
+    if (this.#deps.otherServers?.has(address)) return false;
     const isRedirected = this.#listenOptions.clientPort === DNS_PORT && !address.startsWith('127.');
     return this.port === DNS_PORT || isRedirected;
   }
@@ -360,7 +361,8 @@ export class DnsServer {
     startedMs: number,
   ): Promise<void> {
     const maxResponseBytes = query.edns?.udpBytes ?? DEFAULT_DNS_UDP_PAYLOAD_BYTES;
-    const answer = await this.#askUpstream(message, client, maxResponseBytes);
+    const ask = () => this.#askUpstream(message, client, maxResponseBytes);
+    const answer = await (query.name === this.#domain ? this.#askAboutDomain(ask) : ask());
     if (typeof answer === 'string') {
       this.#sendAnswer(query, createDnsErrorResponse(answer), client, startedMs);
       return;
@@ -369,6 +371,20 @@ export class DnsServer {
     const rcode = rcodeText((answer[3] as number) & 15);
     this.#counters.countAnswer(query.type, rcode);
     this.#deps.onAnswered?.(this.#deps.clock.nowMs() - startedMs);
+  }
+
+  /**
+   * Forwards one query at a time for the domain's own DS record. An upstream filter that forwards
+   * the domain to this server sends that query back, and refusing it ends the loop.
+   */
+  async #askAboutDomain(ask: () => Promise<Buffer | Rcode>): Promise<Buffer | Rcode> {
+    if (this.#isAskingAboutDomain) return 'REFUSED';
+    this.#isAskingAboutDomain = true;
+    try {
+      return await ask();
+    } finally {
+      this.#isAskingAboutDomain = false;
+    }
   }
 
   #drop(reason: DnsDropReason, client: DnsQueryClient): void {

@@ -39,7 +39,15 @@ export interface DnsForwarderOptions {
   readonly upstreamPort?: number | undefined;
 }
 
+/** The host's other DNS servers on addresses whose port 53 is redirected to this server. */
+export interface OtherDnsServers {
+  has(address: string): boolean;
+  /** Opens a socket that skips the redirect. See `QueryUpstreamOptions.socketFd`. */
+  connect(address: string, transport: DnsTransport): number;
+}
+
 export interface DnsForwarderDeps {
+  readonly otherServers?: OtherDnsServers;
   readonly upstreams: UpstreamResolvers;
   readonly counters: DnsCounters;
   readonly clock: Clock;
@@ -102,18 +110,25 @@ export class DnsForwarder {
     this.#pending.abort();
   }
 
-  #sendUpstreamQuery(query: Buffer, address: string, transport: DnsTransport, signal: AbortSignal) {
+  async #sendUpstreamQuery(
+    query: Buffer,
+    address: string,
+    transport: DnsTransport,
+    signal: AbortSignal,
+  ) {
+    const { otherServers } = this.#deps;
     const { timeoutMs, upstreamPort = DNS_PORT } = this.#options;
     // Use a new random ID for each attempt, so that an attacker who sees one query cannot forge
     // responses to the others.
     const attemptQuery = Buffer.from(query);
     attemptQuery.writeUInt16BE(randomIntBelow(this.#deps.random, 0x10000), 0);
-    return queryUpstream(attemptQuery, {
+    return await queryUpstream(attemptQuery, {
       address,
       port: upstreamPort,
       transport,
       timeoutMs,
       signal,
+      ...(otherServers?.has(address) && { socketFd: otherServers.connect(address, transport) }),
     });
   }
 

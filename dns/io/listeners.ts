@@ -10,9 +10,10 @@
 
 import { isDockerBridge } from '../../lib/core/containers.js';
 import { errorCode } from '../../lib/core/errors.js';
-import { readSocketsOrNone } from '../../lib/core/io/socket-table.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.js';
 import { describeBindError } from '../../lib/core/listen-address.js';
 import type { Logger } from '../../lib/core/log.js';
+import { readPortListeners } from '../../lib/sys/netlink/port-listeners.js';
 import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.js';
 import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.js';
 import {
@@ -143,10 +144,10 @@ export class DnsListeners {
       const chosen = addresses.filter(({ isIpv4 }) => isIpv4 || host !== '0.0.0.0');
       return chosen.map(({ address }) => address).slice(0, MAX_ADDRESSES);
     }
-    // Reading the socket tables is slow, and needed only for a Docker bridge without a listener.
+    // The sockets are needed only for a Docker bridge without a listener.
     let isPortTaken: ((address: string) => boolean) | undefined;
     const isTaken = (address: string): boolean => {
-      isPortTaken ??= portsInUse(clientPort);
+      isPortTaken ??= readOrNull(() => readPortListeners('udp', clientPort)) ?? (() => false);
       return isPortTaken(address);
     };
     const open = this.addresses;
@@ -219,15 +220,3 @@ export class DnsListeners {
 
 const isPortInUse = (failed: ReadonlyMap<string, string>): boolean =>
   [...failed.values()].includes('EADDRINUSE');
-
-/**
- * Reads the kernel's UDP socket tables, and returns a function that tests whether `port` is taken
- * on a given IPv4 address. If a socket is bound to the wildcard address, the port is considered
- * taken on every address.
- */
-function portsInUse(port: number): (address: string) => boolean {
-  const bound = readSocketsOrNone('udp')
-    .filter(({ localPort }) => localPort === port)
-    .map((socket) => socket.localIp());
-  return (address) => bound.some((ip) => ip === '0.0.0.0' || ip === '::' || ip === address);
-}

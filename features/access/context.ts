@@ -48,7 +48,7 @@ export interface AccessContext
   extends FeatureContext<unknown, AccessState & { readonly isExitNode: boolean }> {
   readonly sleeve: Pick<
     SleeveTransport,
-    'setWorkerGate' | 'onWorkerRefused' | 'setAddressGuard' | 'onAddressRefused'
+    'status' | 'setWorkerGate' | 'onWorkerRefused' | 'setAddressGuard' | 'onAddressRefused'
   >;
   listPublications(): readonly {
     readonly server: PublicationEnd;

@@ -8,7 +8,11 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.js';
 import { TABLES } from '../../host/firewall/layout.js';
 import type { LinkState } from '../../host/linux/link-state.js';
-import type { KernelPlan, PlanState } from '../../host/reconciler/kernel-plan.js';
+import {
+  type KernelPlan,
+  lastAppliedPlan,
+  type PlanState,
+} from '../../host/reconciler/kernel-plan.js';
 import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.js';
 import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
 import { errorText } from '../../lib/core/errors.js';
@@ -45,6 +49,7 @@ import { RuleTables } from './tables/rule-tables.js';
 const MAX_TEXT_CHARS = 300;
 
 interface AccessPlan extends KernelPlan {
+  readonly rules: readonly AllowRule[];
   /** The addresses and networks for which the tables accept only what a rule allows. */
   readonly protectedTargets: readonly string[];
   /** The guarded addresses that the tables no longer trust. */
@@ -184,6 +189,16 @@ export class Enforcement implements WorkloadRules {
     if (this.tables !== null) noteChange(this.#context.store);
   }
 
+  /** Gives the gate its current openings now, instead of at the plan's next turn. */
+  updateGate(): void {
+    if (this.#plan !== null) this.#updateGate(this.#plan.state);
+  }
+
+  /** The rules that the kernel's tables enforce. */
+  get appliedRules(): readonly AllowRule[] {
+    return (this.#plan && lastAppliedPlan(this.#plan.state))?.rules ?? [];
+  }
+
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
   async stop(): Promise<void> {
     await this.#plan?.stop();
@@ -310,10 +325,15 @@ export class Enforcement implements WorkloadRules {
       this.#protectedTargets = this.#protectedTargets.filter((each) => kept.has(each));
     }
     if (this.#parts === null || this.#context.scope.isStopping) return;
-    const { source, grants, gate } = this.#parts;
+    const { source, grants } = this.#parts;
     source.check();
     if (grants?.update()) this.rebuild();
-    gate.update(this.#protectedTargets, state.kind !== 'inherited' || this.tables === null);
+    this.#updateGate(state);
+  }
+
+  #updateGate(state: PlanState<AccessPlan>): void {
+    const isCurrent = state.kind !== 'inherited' || this.tables === null;
+    this.#parts?.gate.update(this.#protectedTargets, isCurrent);
   }
 
   #computePlan(): AccessPlan | null {
@@ -324,9 +344,9 @@ export class Enforcement implements WorkloadRules {
     grants?.update();
     const releasable = grants?.listReleasable() ?? [];
     if (this.tables === null || this.rules.length === 0)
-      return { tables: [], protectedTargets: [], releasable };
+      return { tables: [], protectedTargets: [], releasable, rules: [] };
     const named = network?.authority && hasDns(network) ? network : null;
-    return { ...this.tables.plan(this.rules, named), releasable };
+    return { ...this.tables.plan(this.rules, named), releasable, rules: this.rules };
   }
 
   #handleApplied({ tables, releasable }: AccessPlan, previous: AccessPlan | null): void {

@@ -10,6 +10,7 @@ import { Enforcement } from './enforcement.js';
 import { RuleDiagnostics } from './explain/rule-diagnostics.js';
 import { AdminGate } from './guards/admin-gate.js';
 import { GrantService } from './guards/grant-service.js';
+import { createOtherDnsGuard } from './guards/other-dns-guard.js';
 import { createAllowRuleRoutes, createGrantRoutes } from './http-routes.js';
 import { registerRuleMetrics } from './metrics.js';
 import { createPublisherCheck } from './names/target-record-trust.js';
@@ -83,6 +84,7 @@ export function startAccess(
   env.health.watch(() => enforcement.tables && enforcement.lostVmPorts.map(describeLostVmName));
   sleeve.onWorkerRefused = (packet) => enforcement.handleWorkerRefused(packet);
   enforcement.connect(context, { source, grants, gate });
+  names?.server.redirector.setGuard(createOtherDnsGuard(context, enforcement, gate));
   env.scheduler.every(CHECK_INTERVAL_MS, 'rules', () => {
     enforcement.check();
     faults.update();

@@ -82,7 +82,7 @@ export const isReportedHere = (
 
 /** Returns the port of a target at which its router's DNS server would get the clients, if any. */
 export function findDnsPort({ workload, ports }: PublicationEnd, { config }: MemberContext) {
-  const used =
-    config.dns === null || workload ? [] : [config.dns.listen.clientPort, config.dns.listen.port];
-  return used.find((port) => ports.first <= port && port <= ports.last);
+  // Clients skip the redirect of port 53 (target-rules.ts), so only the server's own port counts.
+  const port = workload ? undefined : config.dns?.listen.port;
+  return port !== undefined && ports.first <= port && port <= ports.last ? port : undefined;
 }

@@ -41,18 +41,15 @@ export function forgetConnections(
       has: (from: Ip) => subnets.some((subnet) => cidrContains(subnet, from)),
     })),
   ];
-  const conntrack = runInsideNetns(netns.host, () => new Conntrack());
-  try {
-    conntrack.deleteAnswered((protocol, port, from) =>
+  runInsideNetns(netns.host, () =>
+    Conntrack.deleteFlows(({ protocol, port, replyFrom }) =>
       changes.some(
         (each) =>
           IP_PROTOCOLS[each.protocol] === protocol &&
           each.first <= port &&
           port <= each.last &&
-          each.has(from()),
+          each.has(replyFrom()),
       ),
-    );
-  } finally {
-    conntrack.close();
-  }
+    ),
+  );
 }

@@ -25,6 +25,7 @@ import { formatPortRange, type Ports } from './publication.js';
  */
 export const MAX_UDP_FLOWS = 262_144;
 const UDP_FLOW_TIMEOUT = '2m';
+const DNS_PORT = 53;
 
 /** The mark of a client's packet that needs no route. It follows the marks of the servers. */
 const UNROUTED_MARK = MARKS.firstPublicationServer + PUBLICATION_ROUTING_TABLES.length;
@@ -82,6 +83,13 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
   // Other IPv6 traffic has sources of its own, such as link-local addresses and Docker's networks.
   const denied = family === 4 ? [''] : listPorts(plan).map(matchConnections);
   const udp = renderUdpRules(plan);
+  // A client must never reach the router's DNS server, even while the published one is stopped.
+  const toDnsPort = listPorts(plan)
+    .filter(({ first, last }) => first <= DNS_PORT && DNS_PORT <= last)
+    .map(
+      ({ protocol }) =>
+        `${protocol} dport ${DNS_PORT} ${isNew} ${toThisHost} ${fromClient} meta mark set ${MARKS.unredirectedDns}`,
+    );
   // The routes that replies need while an exit node is blocked must not carry new connections.
   const outbound = (plan.isExitBlocked ? listPorts(plan) : []).map(
     (ports) =>
@@ -94,6 +102,9 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
     },
     ...(udp.output.length > 0 && {
       'udp-source': { hook: stage('ip.output.publication-udp-source'), rules: udp.output },
+    }),
+    ...(toDnsPort.length > 0 && {
+      'published-dns': { hook: stage('ip.prerouting.published-dns'), rules: toDnsPort },
     }),
     prerouting: {
       hook: stage('ip.prerouting.publication-marks'),

@@ -15,6 +15,7 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
+import { matchYieldedQueries } from './dns-redirect-rules.js';
 import { renderAttachedMarkRules } from './isolation-rules.js';
 import { MARKS, stage } from './layout.js';
 import { matchServedZones, ON_LINK_NETWORKS } from './member-rules.js';
@@ -53,6 +54,9 @@ export function buildBridgeTable(
       hook: stage('bridge.prerouting.members'),
       rules: [
         ...renderAttachedMarkRules(host.lans.attachedPorts ?? [], host.lans.remoteLans ?? []),
+        ...matchYieldedQueries(host).map(
+          (match) => `${match} iifname ${overlayPorts} meta mark set ${MARKS.member} accept`,
+        ),
         ...served.map((match) => `${match} accept`),
         `iifname != ${overlayPorts} goto from-local-port`,
         // The kernel only routes frames that are addressed to the host itself (packet type 0).

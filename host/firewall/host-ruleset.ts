@@ -146,6 +146,9 @@ function buildAfterDnatChain(host: HostRulesetInput, checksOverlay: boolean): Nf
 
 function buildInputChains(host: HostRulesetInput, dnsPort: number | null): NftChains {
   const forgedIcmp = renderForgedIcmpRules(host);
+  // Another program may have the same port on another address, and must not be rate-limited.
+  const dnsAddresses = host.dnsRedirect && matchAddresses('daddr', host.dnsRedirect.addresses);
+  const toDnsServer = dnsPort === null ? [] : (dnsAddresses?.map((to) => `${to} `) ?? ['']);
   return {
     input: {
       hook: stage('ip.input.host'),
@@ -163,7 +166,7 @@ function buildInputChains(host: HostRulesetInput, dnsPort: number | null): NftCh
       rules: [
         ...jumpForMeshPorts(host, 'to-mesh-port'),
         ...forgedIcmp.fromWorkloads,
-        ...(dnsPort === null ? [] : [`th dport ${dnsPort} goto dns`]),
+        ...toDnsServer.map((to) => `th dport ${dnsPort} ${to}goto dns`),
       ],
     },
   };

@@ -109,6 +109,8 @@ const STAGES = {
   // These two see the published port, and not the container's.
   'ip.prerouting.boot': -160,
   'ip.prerouting.access': -160,
+  // This follows the chains at -150 that replace the mark, such as wg-quick's, and precedes NAT.
+  'ip.prerouting.published-dns': -105,
   'ip.prerouting.redirect-dns': { nat: -150 },
   // A container cannot take over a published port.
   'ip.prerouting.publications': { nat: -110 },
@@ -225,7 +227,17 @@ export const MARKS = {
   firstPublicationServer: 0x5700_1000,
   /** features/publications: a server's own test of a target, which gets a public source. */
   publicationProbe: 0x5700_2000,
+  /** dns-redirect-rules.ts: a query for another DNS server, from the router or a public client. */
+  unredirectedDns: 0x5700_3000,
 } as const;
+
+/**
+ * dns-redirect-rules.ts: the DSCP value of a query that must reach the router's DNS server, even if
+ * another server has the port. It is set by an exit node's users, and by the access rules for the
+ * clients that they do not admit. Unlike a mark, it crosses the overlay, and a client that forges
+ * it gains nothing. It is from the pool for local use (RFC 2474 6).
+ */
+export const ROUTER_DNS_DSCP = 0x03;
 
 /**
  * node-traffic-rules.ts: the top byte of the mark, which leaves kube-proxy's bits alone. `direct`

@@ -5,10 +5,11 @@
 
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
 import { isIpv6 } from '../../lib/core/ip.js';
+import { buildDnsRedirectChains, renderKeepDnsClientRules } from './dns-redirect-rules.js';
 import { stage } from './layout.js';
 import { dynamicSet, type NftChains } from './nft-table-spec.js';
 import { ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
-import { type DnsRedirect, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
+import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import {
   buildLocalTransitChains,
   matchServedLans,
@@ -42,33 +43,10 @@ export const buildNatChains = (host: HostRulesetInput): NftChains => ({
     hook: stage('ip.postrouting.bridged-source'),
     rules: perFamily((pair, ip) => `${pair} @bridged-${ip} snat ${ip} to ${ip} saddr`),
   },
-  ...buildDnsRedirectChains(host.dnsRedirect),
+  ...buildDnsRedirectChains(host),
   ...buildLanChains(host),
   ...buildMasqueradeChain(host),
 });
-
-/** Returns the addresses on which DNS queries are redirected. */
-export const listRedirectedAddresses = (server: DnsRedirect | null): string[] =>
-  server?.addresses.filter((address) => !address.startsWith('127.') && address !== '::1') ?? [];
-
-/**
- * Returns nftables chains that redirect DNS queries to the port on which the router's DNS server
- * listens. The server avoids port 53, because another resolver or a container may need to bind that
- * port on all addresses. These chains run before the container engine's DNAT rules.
- */
-function buildDnsRedirectChains(server: DnsRedirect | null): NftChains {
-  // Before 0.9.9, `nft` cannot translate only the port in an `inet` table.
-  const rules = listRedirectedAddresses(server).map((address) => {
-    const ip = ipKeyword(address);
-    const to = `${ip === 'ip' ? address : `[${address}]`}:${server?.port}`;
-    return `${ip} daddr ${address} meta l4proto { 6, 17 } th dport ${server?.clientPort} dnat ${ip} to ${to}`;
-  });
-  if (rules.length === 0) return {};
-  return {
-    'redirect-dns': { hook: stage('ip.prerouting.redirect-dns'), rules },
-    'redirect-own-dns': { hook: stage('ip.output.redirect-dns'), rules },
-  };
-}
 
 const listMasqueradedSubnets = ({ exposures }: HostRulesetInput): string[] =>
   formatUniqueSubnets(exposures.flatMap(({ masquerade, cidr }) => (masquerade ? cidr : [])));
@@ -171,7 +149,7 @@ function buildMasqueradeChain(host: HostRulesetInput): NftChains {
   return {
     postrouting: {
       hook: stage('ip.postrouting.masquerade'),
-      rules: [...local.map((to) => `${to} return`), ...rules],
+      rules: [...local.map((to) => `${to} return`), ...renderKeepDnsClientRules(host), ...rules],
     },
   };
 }

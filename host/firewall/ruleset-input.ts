@@ -85,15 +85,23 @@ export function listServedNetworks({
   return [...offeredLans, ...attachedNetworks.filter(isPublicIpv4)];
 }
 
+/** Where a DNS server may listen, apart from the port. */
+export interface DnsEndpoint {
+  readonly address: string;
+  readonly protocol: 'udp' | 'tcp';
+}
+
 /**
- * Describes the NAT rule that redirects DNS queries from `clientPort` (normally 53) to `port`, on
- * which the router's DNS server listens.
+ * Describes where the router's DNS server listens. If `port` differs from `clientPort`, which is
+ * normally 53, a NAT rule redirects the queries.
  */
 export interface DnsRedirect {
   /** The local addresses to which clients send queries. */
   readonly addresses: readonly string[];
   readonly port: number;
   readonly clientPort: number;
+  /** The overlay endpoints at which other hosts' queries are left to another DNS server. */
+  readonly yielded?: readonly DnsEndpoint[];
 }
 
 export interface HostRulesetInput {

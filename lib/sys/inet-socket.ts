@@ -9,6 +9,7 @@ import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
 import {
   AF_INET,
   createSocket,
+  SO_MARK,
   SO_REUSEPORT,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
@@ -23,12 +24,14 @@ const SO_REUSEADDR = 2;
  * Opens a non-blocking socket that is bound to `local`, and returns its descriptor. Another
  * process of the same user can share a fixed port, as a new router does during an upgrade.
  * @param remote If given, the socket starts to connect to this address.
+ * @param mark The fwmark of the socket's packets.
  * @throws {SysError} For example `EADDRINUSE`.
  */
 export function openInetSocket(
   transport: 'udp' | 'tcp',
   local: Endpoint,
   remote?: Endpoint,
+  mark?: number,
 ): number {
   const type = (transport === 'udp' ? SOCK_DGRAM : SOCK_STREAM) | SOCK_NONBLOCK;
   const fd = createSocket(AF_INET, type, 0, transport);
@@ -38,6 +41,7 @@ export function openInetSocket(
     return address.bytes;
   };
   try {
+    if (mark !== undefined) setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
     if (transport === 'tcp') setIntSocketOption(fd, SOL_SOCKET, SO_REUSEADDR, 1);
     if (local.port !== 0) setIntSocketOption(fd, SOL_SOCKET, SO_REUSEPORT, 1);
     checkSyscall(libc.bind(fd, encode(local), SOCKADDR_IN_BYTES), 'bind', formatEndpoint(local));

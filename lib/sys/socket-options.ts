@@ -23,6 +23,8 @@ const SO_SNDBUFFORCE = 32;
 export const SO_RCVBUFFORCE = 33;
 export const SO_MARK = 36;
 export const SO_ATTACH_REUSEPORT_CBPF = 51;
+const IPPROTO_IP = 0;
+const IP_TOS = 1;
 export const IPPROTO_TCP = 6;
 export const TCP_MAXSEG = 2;
 export const TCP_DEFER_ACCEPT = 9;
@@ -34,10 +36,17 @@ export function createSocket(domain: number, type: number, protocol: number, det
 }
 
 /** Opens a UDP socket whose packets carry an fwmark, and returns its descriptor. */
-export function openMarkedUdpSocket(mark: number, family: 4 | 6 = 4): number {
+export const openMarkedUdpSocket = (mark: number, family: 4 | 6 = 4): number =>
+  openUdpSocketWith(family, SOL_SOCKET, SO_MARK, mark);
+
+/** Opens an IPv4 UDP socket whose packets carry a DSCP value, and returns its descriptor. */
+export const openDscpUdpSocket = (dscp: number): number =>
+  openUdpSocketWith(4, IPPROTO_IP, IP_TOS, dscp << 2);
+
+function openUdpSocketWith(family: 4 | 6, level: number, option: number, value: number): number {
   const fd = createSocket(family === 4 ? AF_INET : AF_INET6, SOCK_DGRAM, 0, 'UDP');
   try {
-    setIntSocketOption(fd, SOL_SOCKET, SO_MARK, mark);
+    setIntSocketOption(fd, level, option, value);
     return fd;
   } catch (error) {
     libc.close(fd);

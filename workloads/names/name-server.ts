@@ -9,7 +9,7 @@ import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
 import type { DnsNameRegistry } from '../../dns/name-registry.js';
 import { toReverseLookupName } from '../../dns/record-data.js';
 import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { errorFields, RequestError } from '../../lib/core/errors.js';
+import { RequestError } from '../../lib/core/errors.js';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
 import {
   type Cidr,
@@ -30,6 +30,7 @@ import {
 } from '../containers/container-directory.js';
 import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
 import type { RegistryContext } from '../registry/registry-runner.js';
+import { DnsRedirector } from './dns-redirector.js';
 import { createQueryDurationHistogram, type DnsReportInput } from './dns-report.js';
 import type { DnsConfig } from './options.js';
 
@@ -46,6 +47,7 @@ export class NameServer {
   readonly queryDurations = createQueryDurationHistogram();
   readonly selectReplicas: ReplicaSelector = (entries) =>
     selectReplicas(entries, this.#context.containers);
+  readonly redirector: DnsRedirector;
   readonly #context: NameContext;
   readonly #server: DnsServer;
   /** The overlay's subnets. Reverse DNS lookups for them are never forwarded upstream. */
@@ -70,14 +72,15 @@ export class NameServer {
         isOverlayOnly: (client) => this.#isOverlayOnly(parseClient(client)),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
-        onListenAddressesChanged: (addresses) => void this.#redirectClients(addresses),
+        onListenAddressesChanged: () => void this.redirector.update(),
+        otherServers: {
+          has: (address) => this.redirector.hasOtherServer(address),
+          connect: (address, transport) => this.redirector.connect(address, transport),
+        },
       },
     );
-    scope.add('DNS server', async () => {
-      await this.#server.close();
-      // Remove the redirect, so that another DNS server can use port 53.
-      await this.#redirectClients([]);
-    });
+    this.redirector = new DnsRedirector(context, this.#server);
+    scope.add('DNS server', () => this.#server.close());
   }
 
   /**
@@ -86,7 +89,7 @@ export class NameServer {
    */
   async start(): Promise<void> {
     await this.#server.start();
-    await this.#redirectClients(this.#server.status().addresses);
+    await this.redirector.start();
   }
 
   get ttlSeconds(): number {
@@ -116,7 +119,7 @@ export class NameServer {
 
   /** The addresses and the port on which the server is listening. */
   get listening(): Pick<DnsServer, 'addresses' | 'port'> {
-    return this.#server;
+    return { addresses: this.#server.addresses, port: this.#server.port };
   }
 
   /** Creates a view of the zone for an IPv4 client that chooses its own replicas. */
@@ -281,25 +284,12 @@ export class NameServer {
   async handleExposureChanged(): Promise<void> {
     await this.reloadNetworks();
     await this.#server.refresh();
-    await this.#redirectClients(this.#server.status().addresses);
+    await this.redirector.update();
   }
 
   #withPort(address: string): string {
     const { clientPort } = this.#context.dns.listen;
     return joinHostPort(address, clientPort);
-  }
-
-  /** Redirects DNS queries to the server's port, if it differs from the port that clients use. */
-  async #redirectClients(addresses: readonly string[]): Promise<void> {
-    const { port, clientPort } = this.#context.dns.listen;
-    if (port === clientPort) return;
-    const { host } = this.#context;
-    const { log } = this.#context.env;
-    try {
-      await host.setDnsRedirect({ addresses, port: this.#server.port, clientPort });
-    } catch (error) {
-      log.error('failed to redirect DNS queries to the DNS server', errorFields(error));
-    }
   }
 }
 

@@ -167,7 +167,12 @@ export class RuleDiagnostics {
       return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
     const isDns = number === config.dns?.listen.clientPort && ['TCP', 'UDP'].includes(protocol);
     if (isDns && listHostEntries(this.#context).some(({ data }) => data === target))
-      return { allowed: true, lines: ["allowed, because a host's DNS port is always open"] };
+      return {
+        allowed: true,
+        lines: [
+          "allowed, because the router's DNS server is always open; another DNS server on that host needs a rule",
+        ],
+      };
     const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed, isPublished } = evaluator.evaluate(
       evaluator.identityAt(target),

@@ -28,17 +28,18 @@ export function listOpenings(
   const isLocal = admin === localPeer;
   const addresses = new Set(isLocal ? listHostAddresses(context) : listAnnounced(admin, context));
   const dnsPort = config.dns?.listen.clientPort;
-  // On any other address, that port could belong to another program.
-  const dnsAddresses = isLocal
-    ? new Set(names?.server.listening.addresses.filter((each) => addresses.has(each as Ip)) as Ip[])
-    : addresses;
-  const dns = (dnsPort === undefined ? [] : [IP_PROTOCOLS.UDP, IP_PROTOCOLS.TCP]).map(
-    (protocol) => ({
-      reason: "a host's DNS port is always open",
-      addresses: dnsAddresses,
+  const dns = (dnsPort === undefined ? [] : (['udp', 'tcp'] as const)).map((transport) => {
+    // Any other endpoint may lead to another program, which only a rule can open.
+    const own = (names?.server.redirector.exclusive ?? []).flatMap(({ address, protocol }) =>
+      protocol === transport && addresses.has(address as Ip) ? (address as Ip) : [],
+    );
+    const protocol = transport === 'udp' ? IP_PROTOCOLS.UDP : IP_PROTOCOLS.TCP;
+    return {
+      reason: "a host's DNS port is open unless another DNS server uses it",
+      addresses: isLocal ? new Set(own) : addresses,
       ports: { protocol, first: dnsPort as number, last: dnsPort as number },
-    }),
-  );
+    };
+  });
   const networks = (docker?.directory.listClosedNetworks(admin) ?? []).map((network) => ({
     reason: `the source's host has a grant for ${networkSubject(network.name)}`,
     workers: grants.listWorkers(networkSubject(network.name)),

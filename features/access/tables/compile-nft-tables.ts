@@ -66,6 +66,7 @@ import {
   formatPortRange,
   isNamedEndpoint,
 } from '../rules/rule.js';
+import { buildDnsException, DNS_ADDRESS_SET, type DnsPorts } from './dns-exception-rules.js';
 import {
   compileLanAntiSpoofingRules,
   type LanAntiSpoofingRules,
@@ -108,8 +109,8 @@ export interface AllowRuleCompilerInput {
   readonly formerTargets: readonly Ip[];
   readonly routes: readonly RoutedNetwork[];
   readonly isOverlayAddress: (address: Ip) => boolean;
-  /** The port on which this host serves DNS to workloads, or null if DNS is disabled. */
-  readonly dnsPort: number | null;
+  /** The ports and the overlay addresses of the router's DNS server, or null if it is disabled. */
+  readonly dns: (DnsPorts & { readonly addresses: readonly Ip[] }) | null;
   /** Whether bridged packets pass through conntrack. */
   readonly hasBridgeConntrack: boolean;
   /** Whether the kernel supports conntrack labels. */
@@ -382,10 +383,14 @@ function acceptPublishedPorts(evaluator: RuleEvaluator, identity: AllowRuleIdent
   });
 }
 
-const filterRules = (targets: readonly string[], published: readonly string[]): string[] => [
+const admitRules = (targets: readonly string[], published: readonly string[]): string[] => [
   'jump always-allow',
   ...targets.map((to) => `jump allow-${shortHash(to)}`),
   ...published,
+];
+
+const filterRules = (targets: readonly string[], published: readonly string[]): string[] => [
+  ...admitRules(targets, published),
   'goto log-drop',
 ];
 
@@ -427,7 +432,7 @@ function hostTable(
   chains: NftChains,
   routed: LanAntiSpoofingRules,
 ) {
-  const { bridge, hostIdentity, dnsPort, hasConntrackLabels, isSource } = state;
+  const { bridge, hostIdentity, hasConntrackLabels, isSource } = state;
   const isReply = replyMatches(hasConntrackLabels);
   const probeLabels = hasConntrackLabels ? [`ct direction reply ct label set ${PROBE_LABEL}`] : [];
   const from = `iifname "${bridge}"`;
@@ -438,7 +443,7 @@ function hostTable(
   const published = hostIdentity === null ? [] : acceptPublishedPorts(evaluator, hostIdentity);
   const isClosed = hostIdentity === null || targets.length > 0 || evaluator.deniesAll;
   const ownedAddresses = state.hostAddresses;
-  const dnsRules = dnsPort === null ? [] : [`meta l4proto { 6, 17 } th dport ${dnsPort} accept`];
+  const dns = buildDnsException(state, state.dns, isClosed ? admitRules(targets, published) : null);
   const tagReplies = isReply.map((match) => `${match} meta priority set ${REPLY}`);
   const hook = (
     name: 'prerouting' | 'input' | 'forward' | 'output' | 'postrouting',
@@ -457,10 +462,15 @@ function hostTable(
   ];
   const betweenLans = betweenLansChains(evaluator, state.routes);
   return {
-    sets: { ...sets, ...addressSets('self', ownedAddresses) },
+    sets: {
+      ...sets,
+      ...addressSets('self', ownedAddresses),
+      ...addressSets(DNS_ADDRESS_SET, state.dns?.addresses ?? []),
+    },
     chains: {
       ...chains,
       ...betweenLans,
+      ...dns.chains,
       'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
       host: { rules: filterRules(targets, published) },
       // A routed LAN and the machines that `weave expose` admits reach this host's overlay
@@ -505,15 +515,17 @@ function hostTable(
       ...hook('prerouting', [
         ...probeLabels,
         `${PRIORITY} ${VERIFIED} ${from} jump mark-verified`,
-        ...dnsRules.flatMap((rule) => perFamily((ip, f) => `${ip} daddr @self${f} ${rule}`)),
+        ...dns.prerouting,
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
         ...(isClosed ? perFamily((ip, f) => `${ip} daddr @self${f} goto outside-to-host`) : []),
       ]),
       ...hook('input', [
+        ...dns.input,
         `${from} fib daddr type != local goto ${isClosed ? 'host' : 'by-address'}`,
         ...(isClosed ? [] : [`${from} goto by-address`]),
       ]),
       ...hook('forward', [
+        ...dns.forward,
         `${from} ${notTo} goto by-address`,
         `${notTo} ${'between-lans' in betweenLans ? 'goto between-lans' : 'accept'}`,
         `${notFrom} jump routed-in`,

@@ -13,7 +13,7 @@ import { listLanBridges } from '../../../host/firewall/link-roles.js';
 import { isWorkloadBridgePort } from '../../../host/linux/interface-names.js';
 import type { LinkState } from '../../../host/linux/link-state.js';
 import { errorText } from '../../../lib/core/errors.js';
-import { cidrContains } from '../../../lib/core/ip.js';
+import { cidrContains, type Ip } from '../../../lib/core/ip.js';
 import { parseMac } from '../../../lib/core/mac.js';
 import { vmIdForMac } from '../../../workloads/vms/vm-registry.js';
 import {
@@ -104,7 +104,7 @@ export class RuleTables {
     const hostAddresses = listHostAddresses(this.#context);
     const input = {
       bridge: config.bridge,
-      dnsPort: config.dns?.listen.clientPort ?? null,
+      dns: this.#describeDnsServer(network, hostAddresses),
       ...found,
       otherPorts: allLinks.flatMap(({ master, index }) =>
         master === null || master === config.bridge ? [] : index,
@@ -125,6 +125,16 @@ export class RuleTables {
       tables: compileAllowTables(evaluator, input),
       protectedTargets: listProtectedTargets(evaluator, input),
     };
+  }
+
+  #describeDnsServer(network: WithDns<AccessContext> | null, hostAddresses: readonly Ip[]) {
+    const { dns } = this.#context.config;
+    if (dns === null) return null;
+    const { clientPort } = dns.listen;
+    const { port, addresses } = network?.names.server.listening ?? { ...dns.listen, addresses: [] };
+    // Without a redirect, the port of any other address may belong to another program.
+    const isServed = (address: Ip): boolean => port !== clientPort || addresses.includes(address);
+    return { clientPort, port, addresses: hostAddresses.filter(isServed) };
   }
 
   /** Lets the next plan open a workload's bridge port, because its DNS names are registered. */

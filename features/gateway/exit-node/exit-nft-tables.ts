@@ -5,7 +5,12 @@
  */
 
 import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
-import { CONNECTION_FLAGS, MARK_BITS, stage } from '../../../host/firewall/layout.js';
+import {
+  CONNECTION_FLAGS,
+  MARK_BITS,
+  ROUTER_DNS_DSCP,
+  stage,
+} from '../../../host/firewall/layout.js';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
 import { drop } from '../../../host/firewall/rule-syntax.js';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
@@ -138,7 +143,12 @@ const matchMagicDns = (family: Family): string =>
   `oifname "tailscale*" ${KEYWORDS[family]} daddr ${family === 4 ? '100.100.100.100' : 'fd7a:115c:a1e0::53'}`;
 
 function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
-  const { bridge, internalNetworks, routerUid, firstEphemeralPort } = plan;
+  const { via, bridge, internalNetworks, routerUid, firstEphemeralPort } = plan;
+  // Another DNS server on the exit node may ignore this host, or be closed by a firewall.
+  const selectRouterDns = (via === null || family === 6 ? [] : [via]).map(
+    (to) =>
+      `ip daddr ${to} ${TCP_OR_UDP} th dport 53 ct status dnat ip dscp set ${ROUTER_DNS_DSCP}`,
+  );
   const highPorts = plan.listeningPorts.filter((port) => port >= firstEphemeralPort);
   const serverPorts = [`0-${firstEphemeralPort - 1}`, ...highPorts].join(', ');
   const meshUdp = listMeshSourcePorts(plan.meshPort).map(
@@ -153,6 +163,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
     leaks: {
       hook: stage('ip.postrouting.exit-leaks'),
       rules: [
+        ...selectRouterDns,
         ...perNetwork(family, 'daddr', internalNetworks, 'accept'),
         ...mesh.map((match) => `${match} meta iif 0 jump mesh`),
         `oifname { "lo", "${bridge.name}", "${NODE_VETH.entry}" } accept`,

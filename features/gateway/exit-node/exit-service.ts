@@ -3,21 +3,21 @@
  * to its peers if it is an exit node itself.
  */
 
-import { Resolver } from 'node:dns/promises';
 import { existsSync, rmSync } from 'node:fs';
-import { TABLES } from '../../../host/firewall/layout.js';
+import { ROUTER_DNS_DSCP, TABLES } from '../../../host/firewall/layout.js';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
 import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
 import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
 import { StateFileName } from '../../../lib/api/host-resource-names.js';
 import type { ExitNodeReport } from '../../../lib/api/status-report.js';
-import { errorCode, errorText, RequestError } from '../../../lib/core/errors.js';
+import { errorText, RequestError } from '../../../lib/core/errors.js';
 import { replaceFile } from '../../../lib/core/io/replace-file.js';
 import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
 import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.js';
 import { SerialQueue } from '../../../lib/core/promises.js';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
+import { openDscpUdpSocket } from '../../../lib/sys/socket-options.js';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
 import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';
@@ -33,7 +33,7 @@ import {
   renderBootScript,
 } from './exit-routes.js';
 import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
-import { lookUpOverUplink } from './uplink-dns-lookup.js';
+import { askResolver, lookUpOverUplink } from './uplink-dns-lookup.js';
 
 const EXIT_SUBJECT = 'exit node';
 /**
@@ -179,10 +179,13 @@ export class ExitNodeService {
         ),
       ];
     }
-    const resolver = new Resolver({ timeout: 1000, tries: 2 });
-    resolver.setServers([via]);
-    const failure = await resolver.resolveNs('.').then(() => null, errorCode);
-    if (failure === null || ['ENODATA', 'ENOTFOUND'].includes(failure)) {
+    // The DSCP value selects the same server as for the queries that this host redirects.
+    const ask = () =>
+      askResolver(via, { name: '.', type: 'NS' }, openDscpUdpSocket(ROUTER_DNS_DSCP));
+    const failure = await ask()
+      .catch(ask)
+      .then(() => null, errorText);
+    if (failure === null) {
       return [createPassedCheck(EXIT_SUBJECT, `${summary}, which answers DNS queries`)];
     }
     return [

@@ -4,8 +4,9 @@
  */
 
 import { randomInt } from 'node:crypto';
-import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
+import { encode, type Question, RECURSION_DESIRED } from 'dns-packet';
 import { queryUpstream } from '../../../dns/io/query-upstream.js';
+import { listRawRecords, readRawAddress } from '../../../dns/parse-query.js';
 import { parseNameServers } from '../../../dns/resolv-conf.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
@@ -67,24 +68,39 @@ function listResolvers({ ip, netns }: HostDeps): Set<string> {
 }
 
 async function query(resolver: string, name: string, type: 'A' | 'AAAA'): Promise<string[]> {
+  const response = await askResolver(
+    resolver,
+    { name, type },
+    openMarkedUdpSocket(PEER_LOOKUP_MARK),
+  );
+  // Only the addresses are decoded, so that a record of another type cannot fail the lookup.
+  const answers = listRawRecords(response)?.slice(0, response.readUInt16BE(6)) ?? [];
+  return answers.flatMap((record) => readRawAddress(record) ?? []);
+}
+
+/**
+ * Sends one query, and returns the response if it is conclusive.
+ * @param socketFd An IPv4 UDP socket, which is closed afterwards.
+ * @throws {WeaveError} `upstream-timeout` or `upstream-unreachable`.
+ */
+export async function askResolver(
+  address: string,
+  question: Question,
+  socketFd: number,
+): Promise<Buffer> {
   const message = encode({
     id: randomInt(0x1_0000),
     flags: RECURSION_DESIRED,
-    questions: [{ name, type }],
+    questions: [question],
   });
   const response = await queryUpstream(message, {
-    address: resolver,
+    address,
     port: 53,
     transport: 'udp',
     timeoutMs: TIMEOUT_MS,
     signal: new AbortController().signal,
-    socketFd: openMarkedUdpSocket(PEER_LOOKUP_MARK),
+    socketFd,
   });
-  const { flags = 0, answers = [] } = decode(response);
-  if (!FINAL_RCODES.includes(flags & RCODE_MASK)) {
-    throw new WeaveError('upstream-unreachable', `${resolver} refused or failed the query`);
-  }
-  return answers.flatMap((answer) =>
-    answer.type === 'A' || answer.type === 'AAAA' ? [answer.data] : [],
-  );
+  if (FINAL_RCODES.includes(response.readUInt16BE(2) & RCODE_MASK)) return response;
+  throw new WeaveError('upstream-unreachable', `${address} refused or failed the query`);
 }

@@ -27,7 +27,7 @@ const ALL_FAMILIES = 0;
 const ATTRIBUTE = { original: 1, reply: 2, id: 12, zone: 18, filter: 25 } as const;
 const TUPLE_IP = 1;
 const TUPLE_PROTOCOL = 2;
-const PROTOCOL = { number: 1, destinationPort: 3 } as const;
+const PROTOCOL = { number: 1, sourcePort: 2, destinationPort: 3 } as const;
 /** Attribute types of a tuple's source address, by address family. */
 const SOURCE = { 4: 1, 6: 3 } as const;
 const DESTINATION = { 4: 2, 6: 4 } as const;
@@ -48,6 +48,37 @@ const ENTRIES_PER_FILTERED_ADDRESS = 1000;
 
 type Entry = ReadonlyMap<number, Buffer>;
 type AddressSet = Pick<ReadonlySet<Ip>, 'has'>;
+
+/** One connection. Most fields are parsed on demand, because the table can be very large. */
+export interface ConntrackFlow {
+  readonly protocol: number;
+  /** The port to which the client opened the connection, or 0 if the protocol has none. */
+  readonly port: number;
+  from(): Ip;
+  to(): Ip;
+  /** The source address and port of the replies, which differ from `to` and `port` after DNAT. */
+  replyFrom(): Ip;
+  replyPort(): number;
+}
+
+function describeFlow(entry: Entry): ConntrackFlow {
+  const read = (tuple: number, part: number): Entry =>
+    parseNetlinkAttributes(parseNetlinkAttributes(entry.get(tuple)).get(part));
+  const address = (tuple: number, side: typeof SOURCE | typeof DESTINATION): Ip => {
+    const ends = read(tuple, TUPLE_IP);
+    return ipFromBytes(ends.get(side[4]) ?? ends.get(side[6]) ?? EMPTY);
+  };
+  const transport = read(ATTRIBUTE.original, TUPLE_PROTOCOL);
+  return {
+    protocol: transport.get(PROTOCOL.number)?.[0] ?? 0,
+    port: transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0,
+    from: () => address(ATTRIBUTE.original, SOURCE),
+    to: () => address(ATTRIBUTE.original, DESTINATION),
+    replyFrom: () => address(ATTRIBUTE.reply, SOURCE),
+    replyPort: () =>
+      read(ATTRIBUTE.reply, TUPLE_PROTOCOL).get(PROTOCOL.sourcePort)?.readUInt16BE() ?? 0,
+  };
+}
 
 export class Conntrack {
   readonly #netlink = new Netlink(NETLINK_NETFILTER);
@@ -91,24 +122,20 @@ export class Conntrack {
   }
 
   /**
-   * Deletes the connections that match, in one pass over the table.
-   * @param matches Gets the port to which a connection was opened, and the source of its replies.
+   * Deletes the connections that match, in one pass over the table of the calling thread's network
+   * namespace.
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
-  deleteAnswered(matches: (protocol: number, port: number, from: () => Ip) => boolean): void {
-    const dump = this.#netlink.request(buildDump(ALL_FAMILIES), 'list conntrack entries');
-    for (const { body } of dump) {
-      const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
-      const original = parseNetlinkAttributes(entry.get(ATTRIBUTE.original));
-      const transport = parseNetlinkAttributes(original.get(TUPLE_PROTOCOL));
-      const port = transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0;
-      const from = (): Ip => {
-        const reply = parseNetlinkAttributes(entry.get(ATTRIBUTE.reply));
-        const ends = parseNetlinkAttributes(reply.get(TUPLE_IP));
-        return ipFromBytes(ends.get(SOURCE[4]) ?? ends.get(SOURCE[6]) ?? EMPTY);
-      };
-      if (matches(transport.get(PROTOCOL.number)?.[0] ?? 0, port, from))
-        this.#delete(body.readUInt8(0), entry);
+  static deleteFlows(matches: (flow: ConntrackFlow) => boolean): void {
+    const conntrack = new Conntrack();
+    try {
+      const dump = conntrack.#netlink.request(buildDump(ALL_FAMILIES), 'list conntrack entries');
+      for (const { body } of dump) {
+        const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+        if (matches(describeFlow(entry))) conntrack.#delete(body.readUInt8(0), entry);
+      }
+    } finally {
+      conntrack.close();
     }
   }
 
@@ -135,16 +162,8 @@ export class Conntrack {
       .request(buildDump(ALL_FAMILIES), 'list conntrack entries')
       .map(({ body }) => {
         const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
-        const original = parseNetlinkAttributes(entry.get(ATTRIBUTE.original));
-        const ends = parseNetlinkAttributes(original.get(TUPLE_IP));
-        const transport = parseNetlinkAttributes(original.get(TUPLE_PROTOCOL));
-        const family = ends.has(SOURCE[4]) ? 4 : 6;
-        return {
-          from: ipFromBytes(ends.get(SOURCE[family]) ?? EMPTY),
-          to: ipFromBytes(ends.get(DESTINATION[family]) ?? EMPTY),
-          protocol: transport.get(PROTOCOL.number)?.[0] ?? 0,
-          port: transport.get(PROTOCOL.destinationPort)?.readUInt16BE() ?? 0,
-        };
+        const { from, to, protocol, port } = describeFlow(entry);
+        return { from: from(), to: to(), protocol, port };
       });
   }
 

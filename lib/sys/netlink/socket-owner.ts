@@ -16,13 +16,13 @@ import { AF_INET, AF_INET6, IPPROTO_TCP } from '../socket-options.js';
 import { hasErrno, Netlink } from './netlink.js';
 import { NetlinkWriter, NLM_F_ACK, NLM_F_REQUEST } from './netlink-message.js';
 
-const NETLINK_SOCK_DIAG = 4;
-const SOCK_DIAG_BY_FAMILY = 20;
+export const NETLINK_SOCK_DIAG = 4;
+export const SOCK_DIAG_BY_FAMILY = 20;
 const TCP_LISTEN = 10;
 const ALL_STATES = 0xffffffff;
-const ID_BYTES = 48;
+export const ID_BYTES = 48;
 const COOKIE_AT = 40;
-const RESPONSE = { state: 1, id: 4, user: 64, inode: 68, bytes: 72 } as const;
+export const RESPONSE = { state: 1, id: 4, user: 64, inode: 68, bytes: 72 } as const;
 
 export interface TcpEndpoint {
   /** The IP address as a string. */

@@ -2,6 +2,7 @@
  * Tests the clients of published ports: over IPv6, without ICMP, in large numbers, and with a
  * container as the target.
  *
+ * @tools dig
  * @safety
  */
 import assert from 'node:assert/strict';
@@ -37,7 +38,7 @@ socket.on('error', () => {}).on('message', (data) => { console.log(String(data))
 socket.connect(port, address, () => setInterval(() => socket.send(Buffer.alloc(+bytes)), 200));
 setTimeout(process.exit, 3000);`;
 
-e2e('published ports serve every kind of client', [], async (lab, t) => {
+e2e('published ports serve every kind of client', ['dig'], async (lab, t) => {
   const { home, server, client } = await createPublishedHome(lab);
   const visitor = new NamespaceSockets(lab, client);
   const service = Member.of(home, [25]);
@@ -194,8 +195,22 @@ e2e('published ports serve every kind of client', [], async (lab, t) => {
     assert.doesNotMatch(await run(web.netns, 'ip', 'rule'), /sport 443/);
   });
 
+  await t.test(
+    "a published port 53 leads to another DNS server, never to the router's",
+    async () => {
+      // The port is published, but nothing listens on it yet.
+      assert.equal((await home.weave('publish', 'host2:53/udp', 'host1:53')).code, 6);
+      const query = ['dig', '+tries=1', '+time=1', `@${SERVER_ADDRESSES[4]}`, 'host1.weave.local'];
+      assert.doesNotMatch(await run(client, ...query), /status: /);
+      await serveUdp(home.netns, [['::', 53]]);
+      for (const family of FAMILIES)
+        assert.equal(await ask(family, 53), `${CLIENT_ADDRESSES[family]} 1`);
+      await home.weaveOk('publish', '--remove', 'host2:53/udp');
+    },
+  );
+
   await t.test("the router's DNS port and a machine on the LAN are refused", async () => {
-    assert.match((await home.weave('publish', 'host2:53/udp', 'host1:53')).stderr, /DNS server/);
+    assert.match((await home.weave('publish', 'host2:53/udp', 'host1:6787')).stderr, /DNS server/);
     const { code, stderr } = await home.weave('publish', 'host2:81', '192.168.1.9:80');
     assert.equal(code, 1);
     assert.match(stderr, /install Weave Net on that machine.*reverse proxy/);

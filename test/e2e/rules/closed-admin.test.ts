@@ -21,6 +21,12 @@ import {
 } from '../../support/lab/compose-hosts.js';
 import type { WholeHost } from '../../support/lab/whole-host.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
+import {
+  findAnsweringServer,
+  listFilterClients,
+  startFilter,
+  stopFilter,
+} from '../../support/traffic/dns-filter.js';
 import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
@@ -127,6 +133,24 @@ e2e(
       assert.match(await ask(server, 'nas.lan'), /\tA\t192\.168\.1\.9/);
       assert.equal(await attempt(server, ssh), 'refused', SAFETY_VIOLATION);
       await home.ok('weave route remove default');
+    });
+
+    await t.test('another DNS server answers a worker only with a rule', async () => {
+      const waitServer = (expected: string) =>
+        waitFor(`an answer from the ${expected}`, SOON_MS, async () => {
+          return (await findAnsweringServer(server, homeIp)) === expected;
+        });
+      await startFilter(home);
+      await waitServer('none');
+      await home.ok('weave allow host2 host1:53/udp');
+      await waitServer('filter');
+      assert.equal(await findAnsweringServer(server, homeIp, { prefix: APP }), 'router');
+      for (const prefix of ['', 'ip netns exec web'])
+        assert.equal(await findAnsweringServer(home, homeIp, { prefix }), 'router');
+      assert.deepEqual(await listFilterClients(home), [serverIp], SAFETY_VIOLATION);
+      await stopFilter(home);
+      await home.ok('weave allow --remove host2 host1:53/udp; weave allow --remove nobody host1');
+      await waitServer('router');
     });
 
     await t.test('shows the refusal with the command that opens it', async () => {

@@ -258,7 +258,7 @@ const rules: Consumer = {
     const diagnostics = new RuleDiagnostics(context);
     const compile = () =>
       compileAllowTables(tracker.createEvaluator(RULES, 'enforce'), {
-        ...{ bridge: 'weave', dnsPort: 53, vms: [], routes: [], isOverlayAddress: () => true },
+        ...{ bridge: 'weave', dns: null, vms: [], routes: [], isOverlayAddress: () => true },
         ...{ hasBridgeConntrack: true, hasConntrackLabels: true },
         hostIdentity: { addresses: [], labels: [] },
         ports: [{ ...port, kind: 'workload' }],

@@ -14,7 +14,6 @@ test("registering a new workload's DNS names does not require listing all attach
       lists += 1;
       return [];
     },
-    setDnsRedirect: async () => {},
     bridgeState: async () => ({ cidrs: [] }),
   };
   const clock = { nowMs: () => 0, wallMs: () => 0 };
