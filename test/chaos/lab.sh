@@ -55,8 +55,8 @@ create_lab() {
       udp dport { 53, 81, 8000-8999 } accept
       udp sport { 53, 81, 8000-8999 } accept
       # The VPNs of neighbours.sh.
-      ip saddr 192.0.2.250 accept
-      ip daddr 192.0.2.250 accept
+      ip saddr { 192.0.2.250, 198.51.100.250 } accept
+      ip daddr { 192.0.2.250, 198.51.100.250 } accept
       meta l4proto udp iifname @no_udp drop
       meta l4proto udp oifname @no_udp drop
     }
@@ -139,6 +139,7 @@ set_address() {
     on "$host" "ip -4 address flush label eth0; ip address add $2/24 dev eth0
       ip route replace default via 192.0.2.254"
     ip -n outsider route replace default via "$2" table "$n"
+    route_to_provider "$host"
   fi
 }
 

@@ -3,14 +3,17 @@
 
 NEIGHBOURS=${BASH_SOURCE%/*}/../support/lab/neighbours.sh
 NEIGHBOUR_ORDER='ufw floating_address dnsmasq wg_quick tailscale'
-PROVIDER=192.0.2.250
+# The provider serves on an address outside the underlay's subnet, which exit nodes don't open.
+PROVIDER=198.51.100.250
 
 # Runs a command on the other end of the VPNs.
 on_provider() { NEIGHBOUR_FILES=$LAB/provider ip netns exec provider "$@"; }
 
 # TAILSCALE is the directory with Tailscale's programs.
 add_provider() {
-  add_machine provider underlay $PROVIDER/24
+  add_machine provider underlay 192.0.2.250/24
+  ip -n provider address add $PROVIDER/32 dev lo
+  ip -n provider route replace 192.0.2.0/24 dev eth0 src $PROVIDER
   ip -n provider route add default via 192.0.2.254
   on_provider "$NEIGHBOURS" configure 250 $PROVIDER none "$TAILSCALE"
   on_provider "$NEIGHBOURS" start_provider 1 2 3 4 5
@@ -23,8 +26,19 @@ admit_neighbours() {
   boot_neighbours "$1"
 }
 
+route_to_provider() {
+  [ -e "$LAB/$1/neighbours" ] || return 0
+  if [ -e "$LAB/$1/site" ]; then
+    ip -n "$(<"$LAB/$1/site")" route replace $PROVIDER via 192.0.2.250
+    on "$1" "ip route replace $PROVIDER via \$(ip route show default | cut -d' ' -f3)"
+  else
+    on "$1" ip route replace $PROVIDER via 192.0.2.250
+  fi
+}
+
 boot_neighbours() {
   [ -e "$LAB/$1/neighbours" ] || return 0
+  route_to_provider "$1"
   on "$1" "$NEIGHBOURS" serve 7000
   on "$1" 'if iptables -S INPUT | grep -q "^-P INPUT DROP"; then
     for port in tcp:7000 tcp:53 udp:53; do iptables -A INPUT -p ${port%:*} --dport ${port#*:} -j ACCEPT; done
