@@ -182,6 +182,11 @@ function explain(
         'it is blocked, because the proxy of rootless Docker or Podman would hide the clients behind a private address',
         "run the container as root or on the host's network, or with Podman's '--network pasta'",
       );
+    case 'target-routing':
+      return say(
+        `another program's routing rule on ${target} takes the replies away from the overlay`,
+        sh`run 'ip ${`-${family}`} rule' on ${target}, and give the rules ahead of those with "proto 87" a priority of at least 20`,
+      );
     case 'target-firewall':
       return workload === undefined
         ? say(

@@ -1,4 +1,5 @@
 /** Tests the publications that lead to this host. verdict.ts describes a test, and judges it. */
+import { isVpnTunnel } from '../../host/linux/other-tunnels.js';
 import { FAMILIES, type Family, type Ip } from '../../lib/core/ip.js';
 import { type MemberContext, publicAddressOf } from './context.js';
 import { isLoopback, type Listener, selectListenersFor } from './listeners.js';
@@ -6,6 +7,7 @@ import { type ProbeResult, probePort } from './probe-port.js';
 import { isRange, type Ports, type Publication } from './publication.js';
 import type { PublicationChannel, ServerState } from './publication-channel.js';
 import type { CounterReader, PublicationService } from './publication-service.js';
+import { areRepliesDiverted } from './reply-routes.js';
 import {
   type Finding,
   type InsideObservations,
@@ -135,6 +137,9 @@ export class PublicationTester {
     if (!server.isApplied) return 'server-not-applied';
     if (family === 6 && !server.ipv6?.isForwarding) return 'server-not-forwarding';
     if (server.isFull) return 'server-full';
+    const { hostDeps, config } = this.#context;
+    if (!target.workload && areRepliesDiverted(hostDeps, config.bridge, family))
+      return 'target-routing';
     const nowMs = this.#context.env.clock.nowMs();
     const overflows = after(family, target.ports, 'overflow');
     if (overflows > (history.overflows ?? overflows)) history.lastOverflowMs = nowMs;
@@ -156,13 +161,16 @@ export class PublicationTester {
   /** Replaces the findings of the cases that fail from outside. */
   async #testOutside(cases: readonly Case[]): Promise<void> {
     const { hostDeps, config, env } = this.#context;
+    // A VPN's provider may block the probe, which says nothing about the server's firewall.
+    const tunnels = hostDeps.monitor.interfaces().links.filter(isVpnTunnel);
+    const detours = [config.bridge, ...tunnels.map(({ name }) => name)];
     const probes = await Promise.all(
       cases.map(async (test) => {
         const { server } = test.publication;
         const address = publicAddressOf(this.#context, server.host, test.family);
         const device = address && hostDeps.ip.egressDevice(hostDeps.netns.host, address);
         const result = address && device ? await probeTwice(address, server.ports) : null;
-        return { test, result, hasOwnLine: result !== null && device !== config.bridge };
+        return { test, result, hasOwnLine: result !== null && !detours.includes(device ?? '') };
       }),
     );
     const unanswered = probes.filter(({ result }) => result !== 'open');

@@ -1,6 +1,7 @@
 /** Builds the policy routes that lead replies to a publication's server, on a host or in a container. */
 import { MARKS } from '../../host/firewall/layout.js';
 import { PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
+import type { HostDeps } from '../../host/linux/host-deps.js';
 import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.js';
 import {
   ANY_ADDRESS,
@@ -13,9 +14,21 @@ import {
   EXIT_ROUTING_TABLE,
   PUBLICATION_ROUTING_TABLES,
 } from '../../lib/api/host-resource-names.js';
-import { type Cidr, type Family, networkOf, parseCidr, toHostCidr } from '../../lib/core/ip.js';
+import {
+  type Cidr,
+  type Family,
+  networkOf,
+  parseCidr,
+  parseIp,
+  toHostCidr,
+} from '../../lib/core/ip.js';
 import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
-import { type FamilyPlan, listNonClientNetworks, type Served } from './family-plan.js';
+import {
+  type FamilyPlan,
+  listNonClientNetworks,
+  PROBE_SOURCES,
+  type Served,
+} from './family-plan.js';
 import type { Publication } from './publication.js';
 
 const BY_MARK = EARLY_PRIORITIES.publications;
@@ -25,6 +38,22 @@ const BY_ADDRESS = LATE_PRIORITIES.unmarkedReplies;
 export function isExitBlocked(netns: NetnsHandle): boolean {
   const routes = withNetlink(netns, (netlink) => netlink.routes(4, EXIT_ROUTING_TABLE));
   return routes.length > 0 && routes.every(({ gateway }) => gateway === null);
+}
+
+/** Returns whether another program's routing rule keeps marked replies from their server's route. */
+export function areRepliesDiverted(
+  { ip, netns }: HostDeps,
+  bridge: string,
+  family: Family,
+): boolean {
+  const client = parseIp(PROBE_SOURCES[family]);
+  return PUBLICATION_ROUTING_TABLES.some((table, index) => {
+    const routes = withNetlink(netns.host, (netlink) => netlink.routes(family, table));
+    if (routes.every(({ gateway }) => gateway === null)) return false;
+    const mark = MARKS.firstPublicationServer + index;
+    const reply = { protocol: 'tcp', fromPort: 0, toPort: 0, mark } as const;
+    return ip.egressDevice(netns.host, client, reply) !== bridge;
+  });
 }
 
 /** Returns one routing table for each server of this host. */

@@ -37,6 +37,7 @@ export const FINDINGS = [
   'server-full',
   'too-many-flows',
   'workload-missing',
+  'target-routing',
 ] as const;
 export type Finding = (typeof FINDINGS)[number];
 export type Verdict = Readonly<Record<Family, Finding>>;

@@ -21,6 +21,7 @@ const RTA_GATEWAY = 5;
 const RTA_PREFSRC = 7;
 const RTA_MULTIPATH = 9;
 const RTA_TABLE = 15;
+const RTA_MARK = 16;
 const RTA_IP_PROTO = 27;
 const RTA_SPORT = 28;
 const RTA_DPORT = 29;
@@ -239,11 +240,12 @@ function encodeAction({ action }: RoutingRule): number {
 const portsOf = (name: 'sourcePorts' | 'destinationPorts', bytes?: Buffer) =>
   bytes && { [name]: { first: bytes.readUInt16LE(0), last: bytes.readUInt16LE(2) } };
 
-/** The transport header of an outgoing packet, which policy routing rules can match. */
+/** The transport header and the mark of an outgoing packet, which policy routing rules can match. */
 export interface RouteLookupPorts {
   readonly protocol: 'tcp' | 'udp';
   readonly fromPort: number;
   readonly toPort: number;
+  readonly mark?: number;
 }
 
 /** Builds a request that looks up the route to an address, like `ip route get`. */
@@ -258,6 +260,7 @@ export function buildRouteLookupRequest(
     .u32(0)
     .attribute(RTA_DST, ipBytes(address));
   if (ports === undefined) return request;
+  if (ports.mark !== undefined) request.attributeU32(RTA_MARK, ports.mark);
   const bigEndian = (port: number): Uint8Array => Uint8Array.of(port >> 8, port & 0xff);
   return request
     .attributeU8(RTA_IP_PROTO, ports.protocol === 'tcp' ? 6 : 17)

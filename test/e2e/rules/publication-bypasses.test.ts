@@ -32,6 +32,7 @@ import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
 import { ProbeNetwork } from '../../support/traffic/probe-network.js';
 import { NamespaceSockets } from '../../support/traffic/station.js';
 import { projectRoot } from '../../support/vectors.js';
+import { listTunnelCommands, listWgQuickCommands, WG_QUICK_DOWN } from '../../support/vpn-rules.js';
 import { holdFor, waitFor } from '../../support/wait.js';
 
 const SOON_MS = 20_000;
@@ -97,6 +98,21 @@ e2e('a published port has no back door, and a removal is complete', [], async (l
   await t.test('a home with a public address does not blame its firewall', async () => {
     assert.match(await publish(PORTS.published), /is forwarded to host1:25 with each client's own/);
   });
+
+  await t.test(
+    "replies return beside wg-quick's default route, or the verdict names the rule",
+    async () => {
+      await homeHost.weaveOk('publish', `host2:${PORTS.published}`, `host1:${PORTS.published}`);
+      lab.ip(home.netns, [...listTunnelCommands('wg0', '10.8.0.2/32'), ...listWgQuickCommands()]);
+      await waitFor('the reply', SOON_MS, () => client.reaches(PUBLIC, PORTS.published));
+      // No rule can precede this one.
+      lab.ip(home.netns, ['rule add priority 1 to 203.0.113.0/24 lookup 51820']);
+      const traced = await homeHost.weave('trace', 'any', 'host2', `${PORTS.published}`);
+      assert.match(traced.stdout, /another program's routing rule on host1/);
+      lab.ip(home.netns, ['rule del priority 1', ...WG_QUICK_DOWN, 'link del wg0']);
+      await homeHost.weaveOk('publish', '--remove', `host2:${PORTS.published}`);
+    },
+  );
 
   await t.test('the server cannot have another host forward its packets', async () => {
     await assertRefused(server, other, server.ipv4, home.ipv4);
