@@ -214,9 +214,9 @@ export function moveEarlyRules(netlink: RouteNetlink): void {
   for (const family of FAMILIES) {
     const { own, place } = readRuleOrder(netlink, family);
     const stale = own.filter((rule) => place(rule).priority !== rule.priority);
-    const staying = new Set(own.map(ruleKey));
-    const missing = stale.map(place).filter((rule) => !staying.has(ruleKey(rule)));
-    replaceRules(netlink, { missing, stale });
+    const missing = new Map(stale.map(place).map((rule) => [ruleKey(rule), rule]));
+    for (const rule of own) missing.delete(ruleKey(rule));
+    replaceRules(netlink, { missing: [...missing.values()], stale });
   }
 }
 

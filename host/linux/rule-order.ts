@@ -10,9 +10,9 @@
  * The groups 1 and 3 are the early rules. No fixed priority keeps them early: the kernel puts a rule
  * without a priority just before the first one after `local`, and wg-quick adds two such rules.
  * Below priority 3, ours would force both to 0, which reverses them and sends the LAN into the
- * tunnel. Below 5270, they would put wg-quick ahead of a Tailscale that starts later, whose traffic it
- * would then take. So the early rules stand as late as they can, and move when a rule gets ahead of
- * them. Source: `fib_default_rule_pref` in net/core/fib_rules.c, wg-quick(8).
+ * tunnel. Below 5270, they would put wg-quick ahead of a Tailscale that starts later, whose traffic
+ * it would then take. So the early rules stand as late as they can, and move when a rule gets ahead
+ * of them. Source: `fib_default_rule_pref` in net/core/fib_rules.c, wg-quick(8).
  */
 import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
 

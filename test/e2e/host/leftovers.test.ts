@@ -56,7 +56,7 @@ const ROUTES = '(ip route show dev weave; ip -6 route show dev weave root fd00::
 const TEXTS = '$(ls /etc/hosts /etc/netns/blue/resolv.conf 2> /dev/null || true)';
 /** Prints Weave Net's routing rules as arguments for `ip rule add`, without their `proto` tag. */
 const OWN_RULES = (priority: string) =>
-  `ip rule | sed -nE 's/^50(0[78]|10):(.*) proto 87/priority ${priority}\\1 \\2/p'`;
+  `ip rule | sed -nE 's/^327(0[78]|10):(.*) proto 87/priority ${priority}\\1 \\2/p'`;
 
 /** Scripts that modify the installed state in the ways that other programs do. */
 const DISTURBANCES: Readonly<Record<string, string>> = {
@@ -65,7 +65,7 @@ const DISTURBANCES: Readonly<Record<string, string>> = {
       $tool-save > /tmp/$tool && $tool -F && $tool -X && $tool-restore < /tmp/$tool
     done
     nft list ruleset > /tmp/ruleset && nft flush ruleset && nft -f /tmp/ruleset
-    ${OWN_RULES('50')} | while read -r rule; do ip rule del $rule; ip rule add $rule; done`,
+    ${OWN_RULES('327')} | while read -r rule; do ip rule del $rule; ip rule add $rule; done`,
   doubled: `
     for tool in iptables ip6tables; do $tool-save | $tool-restore -n; done
     for file in ${TEXTS}; do cat $file $file > /tmp/file; cat /tmp/file > $file; done
