@@ -4,7 +4,7 @@
  */
 import { MARKS, stage } from '../../host/firewall/layout.js';
 import { dynamicSet, type NftChains, type NftSets } from '../../host/firewall/nft-table-spec.js';
-import { drop } from '../../host/firewall/rule-syntax.js';
+import { drop, dropUncounted, rejectUncounted } from '../../host/firewall/rule-syntax.js';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
 import {
   type CounterKind,
@@ -135,7 +135,7 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
     postrouting: {
       hook: stage('ip.postrouting.publication-leaks'),
       rules: [
-        `${IS_MARKED} ct direction reply oifname != "${bridge.name}" ${drop('exit-leak')}`,
+        `${IS_MARKED} ct direction reply oifname != "${bridge.name}" ${drop('reply-leak')}`,
         ...outbound,
         ...countDelivered('container'),
         `${IS_MARKED} meta mark set 0`,
@@ -150,7 +150,10 @@ const renderProxyRules = (plan: FamilyPlan): string[] =>
     plan.proxies
       .filter((proxy) => isOnPorts(proxy, ports))
       .map(({ protocol, port }) => {
-        const verdict = protocol === 'tcp' ? 'reject with tcp reset' : 'drop';
+        const verdict =
+          protocol === 'tcp'
+            ? rejectUncounted('publication-proxy', protocol)
+            : dropUncounted('publication-proxy');
         return `${IS_MARKED} ${protocol} dport ${port} ${count(ports, 'proxy')} ${verdict}`;
       }),
   );
@@ -170,7 +173,7 @@ function renderUdpRules(plan: FamilyPlan): Record<'input' | 'output', string[]> 
       const match = `${IS_MARKED} ${matchPorts(ports)} socket wildcard 1`;
       return [
         `${match} update @${flowSetOf(ports)} { ${request} } accept`,
-        `${match} ${count(ports, 'overflow')} drop`,
+        `${match} ${count(ports, 'overflow')} ${dropUncounted('too-many-flows')}`,
       ];
     }),
     output: all.flatMap((ports) => {

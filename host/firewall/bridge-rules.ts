@@ -76,7 +76,7 @@ export function buildBridgeTable(
         // Unlike `ether type`, `meta protocol` also matches a packet behind one VLAN tag.
         'meta protocol ip update @member-flows4 { ip saddr . ip daddr } accept',
         'meta protocol ip6 update @member-flows6 { ip6 saddr . ip6 daddr } accept',
-        `meta protocol { ip, ip6 } ${drop('unfiltered')} comment "the set is full"`,
+        `meta protocol { ip, ip6 } ${drop('set-full')}`,
       ],
     },
     'from-local-port': {

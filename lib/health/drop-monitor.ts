@@ -16,7 +16,7 @@ import type { Problem, ProblemKind } from '../core/problem.js';
 import { PATH_MTU, TRAFFIC_DROPPED, TRAFFIC_LIMITED } from './problems.js';
 
 /** Shorter intervals are merged, so that frequent reports cannot make a burst look persistent. */
-export const MIN_INTERVAL_MS = 2000;
+const MIN_INTERVAL_MS = 2000;
 /** A run is a problem from this many intervals with drops, and this many drops after the first. */
 const MIN_INTERVALS = 4;
 const MIN_LATER_DROPS = 10;

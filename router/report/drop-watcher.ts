@@ -21,6 +21,7 @@ export class DropWatcher {
   readonly #context: WatcherContext;
   readonly #dataPlane: DataPlaneFeature;
   readonly #monitor = new DropMonitor();
+  #checkCount = 0;
   #lastReadingMs = Number.NEGATIVE_INFINITY;
 
   constructor(context: WatcherContext, dataPlane: DataPlaneFeature) {
@@ -50,8 +51,10 @@ export class DropWatcher {
 
   async #check(): Promise<void> {
     const { clock, health } = this.#context.env;
-    this.#readFirewall();
     const hadDrops = this.#monitor.hasRecentDrops;
+    // While nothing is dropped, every second check is enough.
+    if (!hadDrops && this.#checkCount++ % 2 === 1) return;
+    this.#readFirewall();
     if (!hadDrops && clock.nowMs() - this.#lastReadingMs < QUIET_INTERVAL_MS) return;
     this.update(await this.#dataPlane.status(), this.#context.runner.status().counters);
     // This logs a problem that begins or ends while nobody asks for a report.
