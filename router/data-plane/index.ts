@@ -120,7 +120,7 @@ export class DataPlaneFeature {
     this.#problems = findDataPlaneProblems(status, mesh);
   }
 
-  /** Returns all drop counters of the data plane, given a result of `status` and the mesh's events. */
+  /** Returns the data plane's drop counters, given a result of `status` and the mesh's events. */
   countDrops(
     { drops, io, traffic, framesCaptured, lostToMtu, tapName }: SleeveStatus,
     meshEvents: MeshStatus['counters'],
