@@ -126,7 +126,7 @@ export class FlowTable {
     return hasVictim && this.#write(victimLevel, victim, key, owner, now + seconds, now);
   }
 
-  /** Returns the key that last found no room, or evicted a flow too early, in the last two minutes. */
+  /** Returns the latest key of the last two minutes that found no room, or evicted too early. */
   findOverflow(nowMs: number): Int32Array | null {
     if (this.#read(HEADER.overflowUntil) <= this.#toSeconds(nowMs)) return null;
     return this.#words.slice(HEADER.overflowKey, HEADER.overflowKey + FLOW_KEY.words);

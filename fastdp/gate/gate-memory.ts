@@ -16,7 +16,7 @@ const FLOW_SECONDS = { udp: 120, other: 600 } as const;
 const QUERY_SECONDS = 10;
 /** This outlasts the time for which Linux keeps the first fragment of a DNS query. */
 const DNS_CLIENT_SECONDS = 120;
-/** Takes the place of the IP protocol in the key of a DNS client, which has only a remote address. */
+/** Replaces the IP protocol in the key of a DNS client, which has only a remote address. */
 const DNS_CLIENT = -1;
 /** The sign bit of a flow's owner tells a worker from a local MAC address. */
 const WORKER_BIT = 1 << 31;
@@ -28,7 +28,7 @@ export interface GateOverflow {
   readonly address: Ip;
 }
 
-/** In each method, `packet` has just read `frame`, and `nowMs` is the result of `performance.now()`. */
+/** In each method, `packet` has just read `frame`, and `nowMs` is from `performance.now()`. */
 export class GateMemory {
   readonly #table: FlowTable;
   readonly #key = new Int32Array(FLOW_KEY.words);

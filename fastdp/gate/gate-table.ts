@@ -14,8 +14,8 @@ export interface Opening {
   readonly ports?: { readonly protocol: number; readonly first: number; readonly last: number };
   /** The source MAC addresses whose broadcasts the bridge keeps within `networks`. */
   readonly confinedMacs?: { readonly first: number; readonly last: number };
-  /** Whether its clients are on the Internet. They are countless, and our DNS server ignores them. */
-  readonly isPublished?: boolean;
+  /** Whether it leads countless public clients to a workload, so never to the DNS server. */
+  readonly isPublishedWorkload?: boolean;
 }
 
 export interface GateAttempt {

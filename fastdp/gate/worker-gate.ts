@@ -148,7 +148,7 @@ export class WorkerGate {
     const { destinationAt, isIpv6, protocol, destinationPort: port } = this.#packet;
     const to = ipFromBytes(buffer.subarray(destinationAt, destinationAt + (isIpv6 ? 16 : 4)));
     const found = openings.filter((each) => admitsAttempt(each, { worker, to, protocol, port }));
-    if (found.some(({ isPublished }) => isPublished)) return Verdict.published;
+    if (found.some(({ isPublishedWorkload }) => isPublishedWorkload)) return Verdict.published;
     return found.length > 0 || this.#packet.isForListeners(buffer) ? Verdict.open : Verdict.closed;
   }
 

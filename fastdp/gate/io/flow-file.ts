@@ -26,8 +26,8 @@ const PREAMBLE_BYTES = 4096;
 const SEED_BYTES = 4;
 const FILE_BYTES = PREAMBLE_BYTES + FLOW_TABLE_BYTES;
 /** Change the number with the table's layout. The times in the file count from the boot. */
-const createSignature = (): Buffer => Buffer.from(`weave flows 1 ${readKernelBootId()}`);
-/** The file grows only while its file system has this many times as much space for other programs. */
+const createSignature = (): Buffer => Buffer.from(`flow-table-1 ${readKernelBootId()}`);
+/** The file grows only if that leaves this many times as much space for other programs. */
 const SPARE_FACTOR = 4;
 
 /**

@@ -64,6 +64,7 @@ export function listOpenings(
     const opening = {
       ...{ reason: 'the port is published', workers: [server.host], ports },
       addresses: target.workload === undefined ? addresses : new Set(inWorkload),
+      isPublishedWorkload: target.workload !== undefined,
     };
     return target.host === admin ? opening : [];
   });

@@ -98,7 +98,7 @@ test('the file passes flows on, is sparse, and is replaced if it is not from thi
   assert.equal(statSync(path).mode & 0o777, 0o600);
   addAll(first, 1, 5000, nowMs);
   assert.equal(countLost(open(), 1, 5000, nowMs), 0);
-  writeFileSync(path, 'seedweave flows 1 another-boot', { flag: 'r+' });
+  writeFileSync(path, 'seedflow-table-1 another-boot', { flag: 'r+' });
   assert.equal(countLost(open(), 1, 5000, nowMs), 5000);
   for (const unusable of [null, join(directory, 'missing/flows')]) {
     const table = open(unusable);

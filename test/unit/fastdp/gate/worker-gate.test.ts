@@ -150,7 +150,7 @@ test("a worker's surplus of DNS clients is reported, and closes no published por
   const { network, memory, passes } = chain({
     openings: [
       { addresses: new Set([parseIp(CABIN)]), ports: dns },
-      { addresses: new Set([parseIp('10.32.0.9')]), ports: dns, isPublished: true },
+      { addresses: new Set([parseIp('10.32.0.9')]), ports: dns, isPublishedWorkload: true },
     ],
   });
   const sources = Array.from({ length: 1100 }, (_, at) => `11.0.${at >> 8}.${at & 255}`);
