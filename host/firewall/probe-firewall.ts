@@ -51,7 +51,7 @@ interface InjectionPoint {
   readonly isSwitched?: boolean;
 }
 
-/** Matches an Ethernet address, but not the IP address that an IPIP or GRE link has in its place. */
+/** Matches a MAC address, but not the IP address that an IPIP or GRE link has in its place. */
 const MAC_ADDRESS = /^(\w\w:){5}\w\w$/;
 
 const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {

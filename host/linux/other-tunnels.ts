@@ -23,8 +23,8 @@ export const isSpecificRoute = ({ destination }: { readonly destination: Cidr })
   destination.prefixLength > 1;
 
 /**
- * Returns the routes over VPN tunnels that apply to all traffic, except default routes. It leaves out
- * the copies of this host's own subnets that Tailscale adds while it uses an exit node.
+ * Returns the routes over VPN tunnels that apply to all traffic, except default routes. It leaves
+ * out the copies of this host's own subnets that Tailscale adds while it uses an exit node.
  */
 export function readTunnelRoutes(
   netlink: RouteNetlink,

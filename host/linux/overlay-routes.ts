@@ -11,7 +11,7 @@
  *    from 0.0.0.0, or from the overlay address  OVERLAY   the connections that this host opens
  *    from a network that this host serves       OVERLAY   a gateway's replies to other hosts
  *    sent by this host                          main      replies; only more specific routes
- *    sent by this host                          REPLY     replies; another VPN, or the default route
+ *    sent by this host                          REPLY     replies; another VPN or the default route
  *    all others                                 OVERLAY   forwarded packets
  *
  * IPv6 needs only the last rule, because no other network uses the overlay's prefix.

@@ -7,8 +7,8 @@
  *   4. other programs' rules for all traffic, such as those of Tailscale and wg-quick
  *   5. our rules that stand in for the main table's default route
  *
- * The groups 1 and 3 are the early rules. No fixed priority keeps them early: the kernel puts a rule
- * without a priority just before the first one after `local`, and wg-quick adds two such rules.
+ * The groups 1 and 3 are the early rules. No fixed priority keeps them early: the kernel puts a
+ * rule without a priority just before the first one after `local`, and wg-quick adds two such rules.
  * Below priority 3, ours would force both to 0, which reverses them and sends the LAN into the
  * tunnel. Below 5270, they would put wg-quick ahead of a Tailscale that starts later, whose traffic
  * it would then take. So the early rules stand as late as they can, and move when a rule gets ahead

@@ -32,7 +32,7 @@ export interface HostEnvironment {
   readonly hasLocalResolver: boolean;
   /** A port that another program has taken before the router starts, in socat's notation. */
   readonly takenPort: string | null;
-  /** The programs that start before the router. If this is absent, the host never has neighbours. */
+  /** The programs that start before the router. Without this list, the host has no neighbours. */
   readonly firstNeighbours?: readonly Neighbour[];
 }
 

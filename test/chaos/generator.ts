@@ -113,7 +113,7 @@ const weighted = (names: readonly string[], weights = WEIGHTS): string[] =>
 /** Returns whether a seed generates an outage scenario. */
 export const isOutageSeed = (seed: number): boolean => seed % 4 === 0;
 
-/** @param hasNeighbours Whether to generate hosts with neighbours, and no outages, from any seed. */
+/** @param hasNeighbours Whether every seed gives hosts with neighbours, and no outages. */
 export function generateScenario(seed: number, length: number, hasNeighbours = false): Scenario {
   const random = createRandom(seed);
   const generateHosts = isOutageSeed(seed) ? generateSites : generateEnvironment;

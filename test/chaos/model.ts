@@ -229,7 +229,7 @@ export const publicAddress = (host: Host): string =>
 
 export const hasVpn = ({ neighbours }: Host): boolean => neighbours.includes('wg_quick');
 
-/** Returns the address from which the Internet sees what a host sends over its own default route. */
+/** Returns the source address that the Internet sees if a host uses its own default route. */
 export const egressAddress = (host: Host): string =>
   hasVpn(host) ? VPN_ADDRESS : publicAddress(host);
 

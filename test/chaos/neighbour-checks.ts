@@ -1,4 +1,4 @@
-/** Checks that the other programs on each host keep their settings, and that their traffic passes. */
+/** Checks that the other programs on each host keep their settings and their traffic. */
 import { formatProbe, listNeighbourProbes, type Neighbour } from '../support/lab/neighbours.js';
 import { floatingAddress, gatewayOf, privateAddress } from './environment.js';
 import { expectInternet } from './expected-traffic.js';

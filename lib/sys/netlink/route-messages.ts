@@ -182,7 +182,7 @@ export const parseRouteTable = (body: Buffer): number =>
   body.readUInt8(4);
 
 /**
- * Builds a request for the routes of one table. The kernel applies the filters only to a strict dump.
+ * Builds a request for the routes of one table. The kernel filters only a strict dump.
  * @param interfaceIndex The output interface of the routes, or 0 for all of them.
  */
 export function buildRouteDumpRequest(

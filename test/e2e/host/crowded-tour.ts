@@ -1,7 +1,7 @@
 /**
  * Follows docs/getting-started.md on a crowded server and home, and then upgrades, stops, removes
- * and uninstalls their routers. After each step, the neighbours must be unharmed, and everything that
- * Weave Net has promised so far must work.
+ * and uninstalls their routers. After each step, the neighbours must be unharmed, and everything
+ * that Weave Net has promised so far must work.
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';

@@ -113,7 +113,7 @@ export class CrowdedHost {
 }
 
 export interface Crowd {
-  /** A public host. It has no wg-quick, whose default route would take the replies to its clients. */
+  /** A public host. It has no wg-quick, whose default route would take its clients' replies. */
   readonly server: CrowdedHost;
   /** A host behind NAT, with every neighbour. */
   readonly home: CrowdedHost;
