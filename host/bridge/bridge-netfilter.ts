@@ -65,7 +65,7 @@ export class BridgeNetfilter {
 
   #loadModule(): string | null {
     const { netns, sysctl } = this.#deps;
-    const isLoaded = (): boolean => sysctl.read(netns.host, NETFILTER_SYSCTL) !== null;
+    const isLoaded = (): boolean => sysctl.exists(netns.host, NETFILTER_SYSCTL);
     if (isLoaded()) return null;
     if (this.#mayLoadModule) {
       netns.loadModule(NETFILTER_MODULE);

@@ -3,7 +3,7 @@
  * regardless of which procfs mount is used. Source: proc(5).
  */
 
-import { readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import type { Env } from '../../lib/core/env.js';
 import { errorCode } from '../../lib/core/errors.js';
 import { readOrNull } from '../../lib/core/io/tolerant-read.js';
@@ -51,8 +51,11 @@ export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env)
     }
   };
   return {
+    /** Unlike `read`, this is right even while the router is out of file descriptors. */
+    exists: (netns: NetnsHandle, key: string): boolean =>
+      runInsideNetns(netns, () => existsSync(pathOf(key))),
     /**
-     * Returns the trimmed value of a sysctl, or null if it does not exist.
+     * Returns the trimmed value of a sysctl, or null if it cannot be read.
      * @param key The path relative to /proc/sys, such as `net/ipv4/ip_forward`.
      */
     read: (netns: NetnsHandle, key: string): string | null =>

@@ -18,7 +18,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
     ip: { ...real.ip, links: () => [], link: () => null, change: ignore },
     monitor: fake({ subscribe: () => async () => {}, changeCount: () => 0 }),
     netns: { ...real.netns, loadModule: ignore },
-    sysctl: { read: () => null, writeAll: ignore, retryFailedWrites: ignore },
+    sysctl: { exists: () => false, read: () => null, writeAll: ignore, retryFailedWrites: ignore },
     nft: {
       apply: async () => {},
       openSocket: () => ({ commit: ignore, close: ignore }),
