@@ -213,7 +213,7 @@ export function readProject(givenFiles: string[], envFiles: string[], givenName?
     networks,
     volumes: resolveVolumes(volumes),
     toRealPath,
-    paths: listSpellings(files[0] ?? ''),
+    paths: listSpellings(files[0] ?? '', containers),
     /** What an earlier run wrote. */
     recorded,
     containers: inspectContainers(containers),
@@ -234,11 +234,18 @@ function readFileList(render: (files: string[], input: Buffer) => string) {
   return { list: list.split(separator).filter(Boolean), separator };
 }
 
-/** Returns the paths that Compose may record for a file. It keeps the links in `$PWD`. */
-function listSpellings(file: string): string[] {
+/**
+ * Returns the paths that Compose may record for a file. It keeps the links in `$PWD`, which `sudo`
+ * does not pass on, so the paths in the existing containers' labels count too.
+ */
+export function listSpellings(
+  file: string,
+  containers: readonly { readonly files: readonly string[] }[],
+): string[] {
   const real = toRealPath(resolve(file));
   const typed = resolve(process.env['PWD'] ?? '.', file);
-  return [...new Set([real, resolve(file), ...(toRealPath(typed) === real ? [typed] : [])])];
+  const candidates = [real, resolve(file), typed, ...containers.flatMap(({ files }) => files)];
+  return [...new Set(candidates)].filter((path) => toRealPath(path) === real);
 }
 
 /** Resolves the links in a path, whose end may not exist yet. */

@@ -1,5 +1,8 @@
 /** Tests which placements `weave compose` accepts. */
 import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
 import { test } from 'node:test';
 import {
   choosePlacement,
@@ -7,7 +10,7 @@ import {
   findSplitStorage,
   parsePlacement,
 } from '../../../cli/compose-placement.js';
-import type { ComposeService } from '../../../cli/io/compose-project.js';
+import { type ComposeService, listSpellings } from '../../../cli/io/compose-project.js';
 import { fake } from '../../support/context.js';
 
 const VOLUMES = {
@@ -111,4 +114,14 @@ test("a host applies the network's placement, and only an admin changes it", () 
   assert.deepEqual(choose('worker', ['cloud=b', 'home=a']).notes, []);
   assert.throws(() => choose('worker', ['home=a,b']), /does not place b on this host/);
   assert.match(`${choose('worker', ['home=', 'cloud=a,b']).notes}`, /To record it/);
+});
+
+test("a container that was started through a link to the project counts as the project's", (t) => {
+  const root = realpathSync(mkdtempSync(join(tmpdir(), 'weave-compose-')));
+  t.after(() => rmSync(root, { recursive: true }));
+  mkdirSync(join(root, 'shop'));
+  symlinkSync('shop', join(root, 'link'));
+  const fileIn = (directory: string): string => join(root, directory, 'compose.yaml');
+  const containers = [{ files: [fileIn('link'), join(root, 'shop/.env'), fileIn('other')] }];
+  assert.deepEqual(listSpellings(fileIn('shop'), containers), [fileIn('shop'), fileIn('link')]);
 });
