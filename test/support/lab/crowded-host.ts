@@ -125,8 +125,8 @@ export const HOME_PORT = 8096;
 export const CLIENT_ADDRESS = '203.0.113.7';
 
 /**
- * Boots a server and a home with Docker, and starts no neighbour yet. Skips the test and returns null
- * if a tool is missing. The test must require `NEIGHBOUR_PROGRAMS`.
+ * Boots a server and a home with Docker, and starts no neighbour yet. Skips the test and returns
+ * null if a tool is missing. The test must require `NEIGHBOUR_PROGRAMS`.
  */
 export async function bootCrowd(lab: Lab, t: TestContext): Promise<Crowd | null> {
   assertDeclared('tailscale');

@@ -10,6 +10,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
+import { PublishedPortRules } from '../../../features/access/commands/published-port-rules.js';
 import { Enforcement } from '../../../features/access/enforcement.js';
 import { accessStateSchema } from '../../../features/access/state.js';
 import { NftTableManager } from '../../../host/firewall/nft-table-manager.js';
@@ -33,7 +34,7 @@ import { PeerHostnameResolver } from '../../../router/peers/peer-hostname-resolv
 import { SeededRandom } from '../../sim/world/seeded-random.js';
 import { SimNetwork } from '../../sim/world/sim-network.js';
 import type { SimNode } from '../../sim/world/sim-node.js';
-import { testContext } from '../../support/context.js';
+import { fake, testContext } from '../../support/context.js';
 import { testEnv } from '../../support/env.js';
 import { hostNetworkContext } from '../../support/fakes/host-store.js';
 import { withFakeNftables } from '../../support/fakes/nftables.js';
@@ -232,7 +233,8 @@ const WAITS: Readonly<Record<string, Wait>> = {
   },
   'the wait for a plan, such as that of the access rules': {
     covers: [
-      'features/access/enforcement.ts #settle',
+      'features/access/enforcement.ts #settle commit',
+      'features/access/commands/published-port-rules.ts commit',
       'features/access/commands/rule-commands.ts #commit',
       'features/publications/publication-service.ts commit',
       'features/docker/networks/port-binder.ts waitUntilBound',
@@ -255,6 +257,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
         }),
       );
       await enforcement.start();
+      const portRules = new PublishedPortRules(enforcement, fake({}), '');
       const sources = { own: 0, other: 0 };
       const change = (side: keyof typeof sources): void => {
         sources[side] += 1;
@@ -272,6 +275,9 @@ const WAITS: Readonly<Record<string, Wait>> = {
           assertApplied(`10.1.${sources.own}.0`);
           change('own');
           await enforcement.admitWorkload('web');
+          change('own');
+          await portRules.commit();
+          assertApplied(`10.1.${sources.own}.0`);
         },
       };
     },
