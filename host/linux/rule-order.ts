@@ -71,14 +71,15 @@ export function skipEarlyRules(rules: readonly RoutingRule[]): RoutingRule[] {
 const isNoRival = ({ mark, isInverted, table, action }: RoutingRule): boolean =>
   table === RT_TABLE_LOCAL || action === 'nop' || ((mark?.value ?? 0) !== 0 && !isInverted);
 
-/** Returns whether a rule applies to every destination and source, as a VPN's rules do. */
+const isSelective = (rule: RoutingRule): boolean =>
+  rule.source.prefixLength + rule.destination.prefixLength > 0 ||
+  [rule.inputInterface, rule.sourcePorts, rule.destinationPorts, rule.hasOtherSelector].some(
+    (selector) => selector !== undefined,
+  );
+
+/** Returns whether a rule applies to every address, port and user, as a VPN's rules do. */
 export const isCatchAll = (rule: RoutingRule): boolean =>
-  !isNoRival(rule) &&
-  // A VRF's rule has no table of its own.
-  (rule.table !== 0 || rule.action !== undefined) &&
-  (rule.isInverted === true ||
-    (rule.source.prefixLength + rule.destination.prefixLength === 0 &&
-      rule.inputInterface === undefined));
+  !isNoRival(rule) && (rule.isInverted === true || !isSelective(rule));
 
 /** Returns the start of the last block that lies entirely ahead of the rules, or else 0. */
 function findBlockBefore(rules: readonly RoutingRule[]): number {

@@ -50,6 +50,8 @@ const FRA = {
   sourcePorts: 23,
   destinationPorts: 24,
 } as const;
+/** FRA_TUN_ID, FRA_OIFNAME, FRA_L3MDEV, FRA_UID_RANGE, FRA_IP_PROTO, FRA_DSCP and FRA_FLOWLABEL. */
+const OTHER_SELECTORS = [12, 17, 19, 20, 22, 25, 26];
 const FR_ACT = { lookup: 1, goto: 2, nop: 3, unreachable: 7 } as const;
 const FIB_RULE_INVERT = 2;
 const RTPROT_BOOT = 3;
@@ -106,6 +108,8 @@ export interface RoutingRule {
   readonly mark?: { readonly value: number; readonly mask: number };
   /** The name of the interface on which the packets arrive (`iif NAME`), unless that is `lo`. */
   readonly inputInterface?: string;
+  /** Whether a listed rule has a selector without a field here, such as `uidrange` or `oif`. */
+  readonly hasOtherSelector?: true;
   /** Whether the rule applies to the packets that its selectors do not match (`not`). */
   readonly isInverted?: boolean;
   /**
@@ -207,6 +211,8 @@ export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | nu
   const number = (type: number): number => attributes.get(type)?.readUInt32LE(0) ?? 0;
   const inputName = parseStringAttribute(attributes.get(FRA.inputName));
   const mark = { value: number(FRA.mark), mask: number(FRA.markMask) };
+  const hasTos = body.readUInt8(3) !== 0;
+  const hasOtherSelector = hasTos || OTHER_SELECTORS.some((type) => attributes.has(type));
   return {
     priority: number(FRA.priority),
     source: cidrOf(family, attributes.get(FRA.source), body.readUInt8(2)),
@@ -219,6 +225,7 @@ export function parseRoutingRule(body: Buffer, family: Family): RoutingRule | nu
     ...portsOf('destinationPorts', attributes.get(FRA.destinationPorts)),
     ...(mark.mask !== 0 && { mark }),
     ...(inputName !== '' && inputName !== 'lo' && { inputInterface: inputName }),
+    ...(hasOtherSelector && { hasOtherSelector }),
     ...((body.readUInt32LE(8) & FIB_RULE_INVERT) !== 0 && { isInverted: true }),
     ...parseAction(body.readUInt8(7), number(FRA.goto)),
   };

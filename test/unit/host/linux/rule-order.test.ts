@@ -165,6 +165,20 @@ test("a VPN's routes are listed without its default route and its copies of the 
   assert.deepEqual(listed, ['10.0.0.0/8', '100.64.0.1/32']);
 });
 
+test('a rule for some traffic keeps its precedence, and its table is not for all traffic', (t) => {
+  if (!requireNetns(t)) return;
+  const { handle, ip, run, install, assertDevices } = createHost(t);
+  const selectors = ['uidrange 1000-1000', 'oif wg0', 'ipproto udp', 'dport 443', 'tos 0x10'];
+  run(
+    'route add 192.168.0.0/16 dev wg0 table 7',
+    'rule add priority 90 l3mdev',
+    ...selectors.map((selector) => `rule add priority 100 ${selector} lookup 7`),
+  );
+  install();
+  assert.deepEqual(ip.vpnRoutes(handle), []);
+  assertDevices({ '192.168.1.9 uid 1000': 'wg0', '192.168.1.9 ipproto tcp': 'br0' });
+});
+
 test("another program's routing table is neither read nor followed", (t) => {
   if (!requireNetns(t)) return;
   const { handle, ip, run, install } = createHost(t);
