@@ -46,6 +46,7 @@ import {
 import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
 import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.js';
 import type { HostRulesetInput } from './ruleset-input.js';
+import { renderTailscaleLoopRules } from './tailscale-loop-rules.js';
 import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.js';
 
 export function buildHostTable(host: HostRulesetInput): NftTableSpec {
@@ -96,6 +97,7 @@ function buildEarlyChains(host: HostRulesetInput): NftChains {
     );
   const output = [
     ...untrackVxlan('daddr'),
+    ...renderTailscaleLoopRules(host),
     // A redirect would make workloads keep using a LAN's gateway after it fails.
     ...(hasLanRoutes(host)
       ? [`icmp type redirect oifname "${bridge}" ${drop('icmp-redirect')}`]

@@ -7,6 +7,9 @@ import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.
 import { isOwnTable } from './policy-routing.js';
 import { isCatchAll } from './rule-order.js';
 
+/** The mark of the packets that carry Tailscale's tunnels. Source: its tsconst/linuxfw.go. */
+export const TAILSCALE_BYPASS_MARK = { value: 0x8_0000, mask: 0xff_0000 };
+
 export interface TunnelRoute {
   readonly destination: Cidr;
   /** The name of the tunnel's interface. */

@@ -229,6 +229,7 @@ export const DROP_CAUSES = {
     'other-network': refused('packets for another Docker network'),
     'policy-denied': refused('packets that a network policy does not admit'),
     'exit-leak': refused('packets that would bypass the exit node by the local uplink'),
+    'tunnel-loop': refused("packets of Tailscale's tunnels, while the overlay runs over them"),
     'ipv6-router': refused('frames that would reconfigure IPv6 on other workloads'),
     'docker-proxy': refused("connections whose client Docker's proxy would hide from the rules"),
     forged: noTraffic('packets with an invalid source address, and implausible ICMP errors'),

@@ -12,6 +12,7 @@ import { renderTablesScript } from '../../../host/firewall/nft-table-spec.js';
 import type { HostDeps } from '../../../host/linux/host-deps.js';
 import { isDefaultRoute } from '../../../host/linux/link-state.js';
 import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.js';
+import { TAILSCALE_BYPASS_MARK } from '../../../host/linux/other-tunnels.js';
 import {
   ANY_ADDRESS,
   createRoutingRule,
@@ -43,8 +44,6 @@ import {
 
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
 const PREROUTING = 0;
-/** The mark of the packets that carry Tailscale's tunnels. Source: its tsconst/linuxfw.go. */
-const TAILSCALE_BYPASS_MARK = { value: 0x8_0000, mask: 0xff_0000 };
 
 /** Builds the description of the exit's traffic from the host's interfaces and LAN routes. */
 export function readExitPlan(
