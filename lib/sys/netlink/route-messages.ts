@@ -247,7 +247,7 @@ function encodeAction({ action }: RoutingRule): number {
 const portsOf = (name: 'sourcePorts' | 'destinationPorts', bytes?: Buffer) =>
   bytes && { [name]: { first: bytes.readUInt16LE(0), last: bytes.readUInt16LE(2) } };
 
-/** The transport header and the mark of an outgoing packet, which policy routing rules can match. */
+/** The transport header and mark of an outgoing packet, which policy routing rules can match. */
 export interface RouteLookupPorts {
   readonly protocol: 'tcp' | 'udp';
   readonly fromPort: number;
