@@ -14,8 +14,8 @@ import type { SubnetClaim } from '../network-directory.js';
 
 const RANGE_PREFIX_LENGTH = 12;
 /**
- * The ranges of new subnets. The second is only for networks whose allocation range overlaps the
- * first, so the choice is the same on all hosts. Docker's own pools start at 172.17.0.0.
+ * The ranges of new subnets. The second is for hosts that have another use for the first. Docker's
+ * own pools start at 172.17.0.0.
  */
 const NEW_RANGES = ['10.48.0.0/12', '172.16.0.0/16'].map(parseCidr);
 /**
@@ -76,11 +76,13 @@ export function addStandIns(pool: AddressPool, universe: Cidr): AddressPool {
 
 /** Returns the subnet for a network's next container, or null if none is available. */
 export function chooseSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
+  const [first, second] = NEW_RANGES.filter((range) => !cidrsOverlap(range, input.universe));
   return (
     findKnownSubnet(network, input) ??
-    findNewSubnet(network, input) ??
-    // A route such as 10.0.0.0/8 covers every subnet. The host itself keeps using that route.
-    findNewSubnet(network, { ...input, isRouted: () => false })
+    findNewSubnet(network, first, input) ??
+    findNewSubnet(network, second, input) ??
+    // Routes cover every subnet. The host itself keeps using them.
+    findNewSubnet(network, first, { ...input, isRouted: () => false })
   );
 }
 
@@ -107,9 +109,8 @@ function findKnownSubnet(network: string, input: SubnetChoiceInput): Cidr | null
  * Tries all subnets in an order that depends only on the network's name. A subnet must belong
  * entirely to reachable hosts, so the two sides of a partition never choose the same one.
  */
-function findNewSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
+function findNewSubnet(network: string, range: Cidr | undefined, input: SubnetChoiceInput): Cidr | null {
   const { universe, claims, isRouted } = input;
-  const range = NEW_RANGES.find((each) => !cidrsOverlap(each, universe));
   if (range === undefined) return null;
   const prefixLength = getPrefixLength(universe);
   const size = sizeOf(prefixLength);

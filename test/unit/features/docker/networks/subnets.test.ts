@@ -77,6 +77,8 @@ test("a new subnet avoids other networks, full blocks and the host's routes", ()
   const isRouted = ({ address }: { address: string }): boolean => address === '10.48.0.0';
   for (const name of ['shop', 'blog', 'wiki'])
     assert.equal(choose(name, [B], { isRouted }), '10.48.1.0/24');
+  const hasRouteToTen = ({ address }: { address: string }): boolean => address.startsWith('10.');
+  assert.match(`${choose('shop', [A], { isRouted: hasRouteToTen })}`, /^172\.16\./);
 });
 
 test("no new subnet lies in Tailscale's range, but a network that has one there keeps it", () => {
