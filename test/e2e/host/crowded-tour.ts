@@ -19,7 +19,12 @@ import {
   type CrowdedHost,
   HOME_PORT,
 } from '../../support/lab/crowded-host.js';
-import { formatProbe, type Neighbour, type NeighbourProbe } from '../../support/lab/neighbours.js';
+import {
+  formatProbe,
+  type Neighbour,
+  type NeighbourProbe,
+  probeFilter,
+} from '../../support/lab/neighbours.js';
 import { SAFETY_VIOLATION } from '../../support/safety.js';
 import { waitFor } from '../../support/wait.js';
 
@@ -121,7 +126,12 @@ async function listOverlayChecks({ server, home }: Crowd) {
   };
   const client = new RegExp(`^1 ${RegExp.escape(homeAddress)}$`);
   return {
-    works: [expectAnswer(home, 'host', 'ask host1.weave.local 7000', client)],
+    works: [
+      expectAnswer(home, 'host', 'ask host1.weave.local 7000', client),
+      ...[await addressOf('host1'), homeAddress].map(
+        (address) => () => home.probe(probeFilter('host', address)),
+      ),
+    ],
     isHomeClosed,
   };
 }

@@ -43,7 +43,7 @@ export const formatProbe = (call: string): string =>
   `env WAIT_SECONDS=${secondsUnderLoad(1)} ${NEIGHBOURS_SCRIPT} ${call}`;
 
 /** Returns the probe of a host's DNS filter at one of the host's addresses. */
-const probeFilter = (from: NeighbourProbe['from'], address: string): NeighbourProbe => ({
+export const probeFilter = (from: NeighbourProbe['from'], address: string): NeighbourProbe => ({
   from,
   call: `resolve ads.example.com ${address}`,
   expected: /^203\.0\.113\.53$/,
