@@ -16,7 +16,7 @@ import {
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../lib/api/host-resource-names.js';
 import { matchYieldedQueries } from './dns-redirect-rules.js';
-import { renderAttachedMarkRules } from './isolation-rules.js';
+import { renderAttachedTagRules } from './isolation-rules.js';
 import { MARKS, stage } from './layout.js';
 import { matchServedZones, ON_LINK_NETWORKS } from './member-rules.js';
 import {
@@ -53,7 +53,7 @@ export function buildBridgeTable(
     prerouting: {
       hook: stage('bridge.prerouting.members'),
       rules: [
-        ...renderAttachedMarkRules(host.lans.attachedPorts ?? [], host.lans.remoteLans ?? []),
+        ...renderAttachedTagRules(host.lans.attachedPorts ?? [], host.lans.remoteLans ?? []),
         ...matchYieldedQueries(host).map(
           (match) => `${match} iifname ${overlayPorts} meta mark set ${MARKS.member} accept`,
         ),

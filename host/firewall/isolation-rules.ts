@@ -13,7 +13,7 @@ import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
 import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
 import { renderForeignSource } from './foreign-source-flags.js';
-import { MARK_BITS } from './layout.js';
+import { MARK_BITS, PRIORITY_TAGS, stage } from './layout.js';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
 import {
   drop,
@@ -21,6 +21,7 @@ import {
   ipKeyword,
   matchNetworks,
   matchOverlaySubnets,
+  PRIORITY_IS,
 } from './rule-syntax.js';
 import { type ExposedHostAddress, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
 import { matchServedLans } from './unmasqueraded-lan-rules.js';
@@ -76,6 +77,7 @@ export const renderRoutedLanForgeryRules = (host: HostRulesetInput): string[] =>
 export function buildIsolationChains(host: HostRulesetInput): NftChains {
   const subnets = matchNetworks('daddr', cidrsOf(host.exposures));
   return {
+    ...buildAttachedMarkChain(host),
     'outside-to-overlay': { rules: renderToOverlayRules(host, subnets) },
     // Linux accepts a packet for any local address on any interface.
     'outside-to-overlay-address': {
@@ -225,17 +227,24 @@ export function buildSubnetChains(host: HostRulesetInput): NftChains {
 }
 
 /**
- * Returns bridge prerouting rules that mark the traffic of attached containers to remote LANs. That
+ * Returns bridge prerouting rules that tag the traffic of attached containers to remote LANs. That
  * traffic follows the default route, over a bridge that unattached containers use too. Ports are
  * matched by interface index, which a container can neither forge nor inherit from another one.
  */
-export function renderAttachedMarkRules(
+export function renderAttachedTagRules(
   ports: readonly number[],
   remoteLans: readonly Cidr[],
 ): string[] {
   if (ports.length === 0) return [];
   return formatUniqueSubnets(remoteLans).map(
     (lan) =>
-      `meta pkttype 0 ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta mark set meta mark | ${MARK_BITS.attached}`,
+      `meta pkttype 0 ip daddr ${lan} ${IIF} == { ${ports.map(toIndexKey).join(', ')} } meta priority set ${PRIORITY_TAGS.attached}`,
   );
+}
+
+/** Turns that tag into a mark, after other programs have had their turn to replace the mark. */
+function buildAttachedMarkChain({ lans }: HostRulesetInput): NftChains {
+  if (!lans.attachedPorts?.length || !lans.remoteLans?.length) return {};
+  const rule = `${PRIORITY_IS} ${PRIORITY_TAGS.attached} meta mark set meta mark | ${MARK_BITS.attached}`;
+  return { 'attached-mark': { hook: stage('ip.prerouting.attached-mark'), rules: [rule] } };
 }

@@ -121,6 +121,8 @@ const STAGES = {
   // This replaces the mark, so it follows the chains that add bits to it.
   'ip.prerouting.publication-marks': 150,
   'ip.prerouting.after-dnat': 200,
+  // wg-quick replaces the mark of every UDP packet at -150.
+  'ip.prerouting.attached-mark': 200,
 
   'ip.input.access': -5,
   // (99: IPVS takes the packets for Services; 100: NAT restores the source of replies)
@@ -284,6 +286,8 @@ export const PRIORITY_TAGS = {
   verified: '574e:4e60',
   /** features/access: a reply within a tracked connection. */
   reply: '574e:4e70',
+  /** isolation-rules.ts: it becomes `MARK_BITS.attached`, because routing resets the priority. */
+  attached: '574e:4e80',
 } as const;
 
 /**

@@ -2,6 +2,7 @@
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
 import type { DropReasonAt, UnwatchedReasonAt } from '../../lib/core/drop-causes.js';
 import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
+import { CANARY_BIT, STOPPED_CANARY_BIT } from './layout.js';
 import { IIF, toIndexKey } from './nft-table-spec.js';
 
 /** Returns a statement that counts a drop. Each reason is a counter in `nft list counters`. */
@@ -15,6 +16,9 @@ export const dropUncounted = (_reason: UnwatchedReasonAt<'firewall'>): string =>
 /** Like `dropUncounted`, but the sender gets a TCP reset, or else an ICMP error. */
 export const rejectUncounted = (_reason: UnwatchedReasonAt<'firewall'>, protocol = ''): string =>
   protocol === 'tcp' ? 'reject with tcp reset' : 'reject';
+
+/** Compares the priority with a tag, without the canaries' bits, which a dead router leaves set. */
+export const PRIORITY_IS = `meta priority & ${(~(CANARY_BIT | STOPPED_CANARY_BIT) >>> 16).toString(16)}:ffff ==`;
 
 /** Returns the keyword for the family of an address, a network or a range. */
 export const ipKeyword = (text: string): string => (text.includes(':') ? 'ip6' : 'ip');

@@ -10,6 +10,11 @@ export const listWgQuickCommands = (device = 'wg0'): string[] => [
   'rule add table main suppress_prefixlength 0',
 ];
 
+/** The part of wg-quick's nftables table that replaces the mark of every UDP packet. */
+export const WG_QUICK_MARK_TABLE = `table ip wg-quick-wg0 { chain premangle {
+  type filter hook prerouting priority -150; meta l4proto udp meta mark set ct mark
+}; }`;
+
 export const WG_QUICK_DOWN = [
   'rule del table 51820',
   'rule del table main suppress_prefixlength 0',

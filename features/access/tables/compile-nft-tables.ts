@@ -23,14 +23,7 @@ import {
   type Rule,
   renderRule,
 } from '../../../host/filter/filter-rule.js';
-import {
-  CANARY_BIT,
-  CONNECTION_FLAGS,
-  PRIORITY_TAGS,
-  STOPPED_CANARY_BIT,
-  stage,
-  TABLES,
-} from '../../../host/firewall/layout.js';
+import { CONNECTION_FLAGS, PRIORITY_TAGS, stage, TABLES } from '../../../host/firewall/layout.js';
 import {
   HAS_STACKED_PRIORITY_TAG,
   IIF,
@@ -40,7 +33,7 @@ import {
   OIF,
   toIndexKey,
 } from '../../../host/firewall/nft-table-spec.js';
-import { drop, fromLocalBridge } from '../../../host/firewall/rule-syntax.js';
+import { drop, fromLocalBridge, PRIORITY_IS } from '../../../host/firewall/rule-syntax.js';
 import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
@@ -118,8 +111,6 @@ export interface AllowRuleCompilerInput {
 }
 
 const { verified: VERIFIED, reply: REPLY } = PRIORITY_TAGS;
-/** The priority without the canaries' bits, which can be set while no router runs. */
-const PRIORITY = `meta priority & ${(~(CANARY_BIT | STOPPED_CANARY_BIT) >>> 16).toString(16)}:ffff ==`;
 const { label: VERIFIED_LABEL, mark: VERIFIED_MARK } = CONNECTION_FLAGS.verified;
 /** Every reply sets this label, to find out whether its connection needs the mark instead. */
 const PROBE_LABEL = CONNECTION_FLAGS.holdsLabels.label;
@@ -514,7 +505,7 @@ function hostTable(
       // workload can also reach the host through the address of a physical NIC.
       ...hook('prerouting', [
         ...probeLabels,
-        `${PRIORITY} ${VERIFIED} ${from} jump mark-verified`,
+        `${PRIORITY_IS} ${VERIFIED} ${from} jump mark-verified`,
         ...dns.prerouting,
         ...(isClosed ? [`${from} fib daddr type local goto host`] : []),
         ...(isClosed ? perFamily((ip, f) => `${ip} daddr @self${f} goto outside-to-host`) : []),
@@ -616,9 +607,9 @@ function portTable(
         rules: [
           `ether type { 0x8100, 0x88a8 } ${drop('unfiltered')}`,
           ...perFamily(
-            (ip, f) => `${PRIORITY} ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
+            (ip, f) => `${PRIORITY_IS} ${REPLY} ${OIF} . ${ip} daddr @port-addresses${f} accept`,
           ),
-          `${PRIORITY} ${REPLY} meta l4proto { 1, 58 } accept`,
+          `${PRIORITY_IS} ${REPLY} meta l4proto { 1, 58 } accept`,
           'ether type arp accept',
           'udp sport 67 udp dport 68 accept',
           // Accept non-first fragments. They carry no ports, and are useless without the first
@@ -629,7 +620,7 @@ function portTable(
           ...ALWAYS,
         ],
       },
-      closed: { rules: ['jump always-allow', `${PRIORITY} ${REPLY} accept`, drop('no-rule')] },
+      closed: { rules: ['jump always-allow', `${PRIORITY_IS} ${REPLY} accept`, drop('no-rule')] },
       // This chain handles packets from a new workload whose IP addresses are not known yet. It
       // accepts them, so that the workload can announce its addresses to the network.
       'from-new': {

@@ -109,7 +109,11 @@ function findKnownSubnet(network: string, input: SubnetChoiceInput): Cidr | null
  * Tries all subnets in an order that depends only on the network's name. A subnet must belong
  * entirely to reachable hosts, so the two sides of a partition never choose the same one.
  */
-function findNewSubnet(network: string, range: Cidr | undefined, input: SubnetChoiceInput): Cidr | null {
+function findNewSubnet(
+  network: string,
+  range: Cidr | undefined,
+  input: SubnetChoiceInput,
+): Cidr | null {
   const { universe, claims, isRouted } = input;
   if (range === undefined) return null;
   const prefixLength = getPrefixLength(universe);

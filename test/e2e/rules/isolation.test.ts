@@ -33,6 +33,7 @@ import {
   udp,
 } from '../../support/traffic/frames.js';
 import type { NamespaceSockets } from '../../support/traffic/station.js';
+import { WG_QUICK_MARK_TABLE } from '../../support/vpn-rules.js';
 import { waitFor, waitForProtection } from '../../support/wait.js';
 
 const BRIDGES = ['docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'podman0', 'custom'];
@@ -107,7 +108,7 @@ async function setUp(lab: Lab) {
   const targets: Target[] = [...members.flatMap(bothFamilies), [printer, PRINTER]];
   const host = Member.of(h1, [IPP]);
   for (const [, address] of targets) await expectOpen(host, address);
-  return { h1, h2, host, containers, near, far, targets };
+  return { h1, h2, host, containers, near, far, printer, targets };
 }
 
 e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
@@ -190,10 +191,15 @@ e2eWithSharedFixture<Awaited<ReturnType<typeof setUp>>>('isolation', setUp, {
   },
 
   'only the attached container on a bridge reaches a routed LAN': async (fixture) => {
-    const { h1, containers, targets } = fixture;
+    const { h1, containers, printer, targets } = fixture;
     const attached = addContainer(h1, 'docker0', 1, 3);
     await h1.weaveOk('attach', attached.netns);
     await expectOpen(attached, PRINTER);
+    h1.lab.nft(h1.netns, WG_QUICK_MARK_TABLE);
+    await waitFor('a datagram beside wg-quick', 10_000, () => {
+      attached.send(PRINTER, IPP, 'attached');
+      return printer.heard.has('attached');
+    });
     await expectClosed(containers, targets);
     await h1.weaveOk('detach', attached.netns);
     await waitForProtection(
