@@ -77,13 +77,11 @@ export function addStandIns(pool: AddressPool, universe: Cidr): AddressPool {
 /** Returns the subnet for a network's next container, or null if none is available. */
 export function chooseSubnet(network: string, input: SubnetChoiceInput): Cidr | null {
   const [first, second] = NEW_RANGES.filter((range) => !cidrsOverlap(range, input.universe));
-  return (
-    findKnownSubnet(network, input) ??
-    findNewSubnet(network, first, input) ??
-    findNewSubnet(network, second, input) ??
-    // Routes cover every subnet. The host itself keeps using them.
-    findNewSubnet(network, first, { ...input, isRouted: () => false })
-  );
+  const subnet = findKnownSubnet(network, input) ?? findNewSubnet(network, first, input);
+  if (subnet !== null) return subnet;
+  // A route such as 10.0.0.0/8 may cover the whole range. Its subnets are then the last resort.
+  const routed = findNewSubnet(network, first, { ...input, isRouted: () => false });
+  return routed && (findNewSubnet(network, second, input) ?? routed);
 }
 
 /** Prefers the subnet of the local containers, then those that other hosts' containers use. */
