@@ -108,7 +108,7 @@ test('two removals have the same outcome in both orders', async () => {
     await assertSameOutcome([a, b, undo(a), undo(b)], [a, b, undo(b), undo(a)]);
 });
 
-test('many commands and removals have the same outcome in any order', () => {
+test('many commands and removals have the same outcome in any order', async () => {
   const position = fc.nat(1000);
   const places = fc.tuple(position, position);
   const step = fc.record({
@@ -132,7 +132,7 @@ test('many commands and removals have the same outcome in any order', () => {
         .map(({ line }) => line);
     return assertSameOutcome(arrange(0), arrange(1));
   });
-  return fc.assert(property, { numRuns: searchSize(60, 3000) });
+  await fc.assert(property, { numRuns: searchSize(60, 3000) });
 });
 
 test('a published port admits only public clients to a target of rules', async () => {
