@@ -20,9 +20,3 @@ export const GRANT_MISSING = defineWarning('grant-missing', {
   meaning: 'A worker uses a name, a Docker network or an address without a grant, and is refused.',
   advice: "if you put it there, run 'weave grant HOST NAME' on an admin; otherwise remove the host",
 });
-
-export const GATE_FULL = defineWarning('gate-full', {
-  meaning:
-    "An admin has no room for all of one workload's UDP flows, or one worker's DNS clients. The others keep theirs.",
-  advice: 'stop the program that sends so much, or free some space in /run if it is nearly full',
-});

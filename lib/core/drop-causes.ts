@@ -7,7 +7,7 @@
 /** A loss of permitted traffic, which is a problem while its counter keeps rising. */
 export interface Loss {
   readonly kind: 'loss';
-  readonly code: 'traffic-dropped' | 'traffic-limited' | 'path-mtu';
+  readonly code: 'not-delivered' | 'traffic-limited' | 'path-mtu';
   /** What to do, as a clause with its commands in single quotes. */
   readonly advice: string;
   /** Drops per second below which the loss is part of normal operation. */
@@ -44,7 +44,7 @@ const loss =
   (code: Loss['code']) =>
   (text: string, advice: string, options: LossOptions = {}) =>
     ({ kind: 'loss', code, text, advice, ...options }) as const;
-const fault = loss('traffic-dropped');
+const fault = loss('not-delivered');
 const limit = loss('traffic-limited');
 
 /** A link loses a few heartbeats and probes on each path that it tries, but not this many. */
@@ -283,7 +283,7 @@ export const DROP_CAUSES = {
     'port-multicast-limit': limit(
       "frames that exceeded a bridge port's rate limit for multicast",
       FIND_SENDER,
-      { unless: ['multicast-dropped'] },
+      { unless: ['traffic-limited'] },
     ),
     // A new pod's port is closed too until its policies apply, but it sends only a few frames.
     'port-closed': limit(

@@ -12,8 +12,8 @@ import {
   type Loss,
 } from '../core/drop-causes.js';
 import { formatDuration } from '../core/duration.js';
-import type { Problem, ProblemKind } from '../core/problem.js';
-import { PATH_MTU, TRAFFIC_DROPPED, TRAFFIC_LIMITED } from './problems.js';
+import { areaOf, type Problem, type ProblemKind } from '../core/problem.js';
+import { NOT_DELIVERED, PATH_MTU, TRAFFIC_LIMITED } from './problems.js';
 
 /** Shorter intervals are merged, so that frequent reports cannot make a burst look persistent. */
 const MIN_INTERVAL_MS = 2000;
@@ -28,7 +28,7 @@ const MAX_CONGESTION_SHARE = 0.1;
  * stalled retransmits at long intervals.
  */
 const KINDS: Readonly<Record<Loss['code'], { kind: ProblemKind; quietMs: number }>> = {
-  'traffic-dropped': { kind: TRAFFIC_DROPPED, quietMs: 20_000 },
+  'not-delivered': { kind: NOT_DELIVERED, quietMs: 20_000 },
   'traffic-limited': { kind: TRAFFIC_LIMITED, quietMs: 20_000 },
   'path-mtu': { kind: PATH_MTU, quietMs: 90_000 },
 };
@@ -117,9 +117,10 @@ function isLoss(reason: string, cause: DropCause & Loss, before: Reading, now: R
   return drops > (frames + drops) * MAX_CONGESTION_SHARE;
 }
 
-/** Leaves out each loss that another problem in the list explains. */
+/** Leaves out each loss that a problem of another kind in the list explains. */
 export function removeExplainedDrops(problems: readonly Problem[]): Problem[] {
-  const codes = new Set(problems.map(({ code }) => code));
+  const others = problems.filter((problem) => areaOf(problem) !== 'drops');
+  const codes = new Set(others.map(({ code }) => code));
   const explained = LOSSES.filter(({ cause }) => cause.unless?.some((code) => codes.has(code)));
   return problems.filter(
     (problem) => !explained.some(({ subject }) => subject === problem.subject),

@@ -25,11 +25,11 @@ import {
   levelOf,
 } from './host-health.js';
 import {
-  MULTICAST_DROPPED,
   NOT_A_MEMBER,
   NOT_READY,
   RULE_UNMATCHED,
   RULES_NOT_ENFORCED,
+  TRAFFIC_LIMITED,
 } from './problems.js';
 import { findRulesAcrossSubnets } from './shared-subnets.js';
 
@@ -149,13 +149,14 @@ function findMulticastProblems(report: RouterStatusReport): Problem[] {
     const text = `${name} sends ${rate} frames per second to ${group}`;
     if (rate === 0) return [];
     if (droppedFrames > 0) {
-      return MULTICAST_DROPPED.create(
+      return TRAFFIC_LIMITED.create(
         `multicast/${name}`,
         `${text}; ${droppedFrames} frames were dropped by the multicast rate limit`,
+        'send fewer, larger packets, or spread the traffic across several workloads',
       );
     }
     if (droppedCopies === 0) return [];
-    return MULTICAST_DROPPED.create(
+    return TRAFFIC_LIMITED.create(
       `multicast/${name}`,
       `${text}, and ${droppedCopies} frames were dropped while being flooded to hosts that receive all multicast groups`,
       "run 'weave status multicast' to see which hosts receive all groups, and why",

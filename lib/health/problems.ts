@@ -48,7 +48,7 @@ export const CONNECTION_FAILED = defineFault('connection-failed', {
 
 export const NOT_DELIVERED = defineFault('not-delivered', {
   meaning:
-    "The routers are connected, but test frames do not pass between the hosts' bridges, so workloads' traffic is lost too.",
+    "The routers are connected, but permitted traffic is lost: test frames do not pass between the hosts' bridges, or this host keeps dropping packets.",
   advice:
     "run 'weave doctor' on both hosts; if it finds nothing else, look for a filter between them",
 });
@@ -80,15 +80,9 @@ export const NOT_READY = defineFault('not-ready', {
   advice: "if this persists, see the router's log",
 });
 
-export const TRAFFIC_DROPPED = defineFault('traffic-dropped', {
-  meaning:
-    'This host keeps dropping permitted traffic, for example because another program has routed it to the wrong interface. The subject names the counter.',
-  advice: "follow the advice that 'weave status' gives for that counter",
-});
-
 export const TRAFFIC_LIMITED = defineWarning('traffic-limited', {
   meaning:
-    'This host keeps dropping permitted traffic, because it exceeds a limit or overloads the router. The subject names the counter.',
+    'This host keeps dropping permitted traffic, because it exceeds a limit or overloads the router.',
   advice: "find the busiest senders with 'weave top', and make them send less",
 });
 
@@ -96,11 +90,6 @@ export const PATH_MTU = defineWarning('path-mtu', {
   meaning:
     'Packets that are larger than the path MTU keep being lost, because the path drops IP fragments or their sender ignores ICMP errors.',
   advice: DROP_CAUSES.io['lost-to-mtu'].advice,
-});
-
-export const MULTICAST_DROPPED = defineWarning('multicast-dropped', {
-  meaning: "A workload's multicast frames are dropped by a rate limit.",
-  advice: 'send fewer, larger packets, or spread the traffic across several workloads',
 });
 
 export const RULES_NOT_ENFORCED = defineWarning('rules-not-enforced', {

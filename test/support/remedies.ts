@@ -203,7 +203,7 @@ const REMEDIES: Remedies = {
   'poor-link': 'e2e/overlay/tcp-fallback runs the fix for throttled UDP; the rest only measures',
   'force-tcp-ineffective':
     'it needs a third host or a decision; sim/paths/forced-tcp covers the fix',
-  'multicast-dropped': 'the fix is a change to the sending application',
+  'traffic-limited': 'the fix is a change to the sending application',
   'rule-unmatched': 'only the author of the rule knows which target was intended',
   'rule-across-subnets': "the fix is a change to the application's networks",
   'rule-bypassed': 'the cause is unknown, so the commands only help to find it',

@@ -14,9 +14,9 @@ import { EVERY_SUBJECT } from '../../../lib/core/grant.js';
 import { type Ip, parseCidr } from '../../../lib/core/ip.js';
 import type { PeerName } from '../../../lib/core/peer-name.js';
 import type { Problem } from '../../../lib/core/problem.js';
+import { TRAFFIC_LIMITED } from '../../../lib/health/problems.js';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
 import type { AccessContext } from '../context.js';
-import { GATE_FULL } from '../problems.js';
 import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.js';
 import { IP_PROTOCOLS, listOpenings } from './openings.js';
 
@@ -125,7 +125,8 @@ export class AdminGate {
       kind === 'flows'
         ? `${address} has more UDP flows than this admin can remember, so some replies to it from workers are refused`
         : `a worker sends DNS queries from more addresses than this admin can remember, such as ${address}, so some of its queries are refused`;
-    return GATE_FULL.create('gate', text);
+    const fix = 'stop the program that sends so much, or free some space in /run if it is full';
+    return TRAFFIC_LIMITED.create('gate', text, fix);
   }
 
   #buildTable(protectedTargets: readonly string[], isCurrent: boolean): GateTable {
