@@ -2,8 +2,6 @@
  * Tests fastdp, in which the kernel forwards the frames of unencrypted connections.
  *
  *   w1 10.40.0.1 ── [h1] 198.51.100.1 ── switch ── 198.51.100.2 [h2] ── 10.40.0.2 w2
- *
- * @suite ci
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';

@@ -4,8 +4,6 @@
  * then failing. A new endpoint fails the first test until it is in `listSteps` or `NOT_RUN`.
  *
  *   db, client, late, pod ── [h1] ── switch ── [h2] ── LAN          h3 is a stopped worker
- *
- * @suite ci
  */
 
 import assert from 'node:assert/strict';

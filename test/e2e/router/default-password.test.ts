@@ -1,7 +1,5 @@
 /**
  * Tests that a new network always gets a password, and that an existing one never does.
- *
- * @suite ci
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

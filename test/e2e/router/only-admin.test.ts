@@ -1,7 +1,5 @@
 /**
  * Tests that no way of leaving a network deletes its only admin without a question.
- *
- * @suite ci
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';

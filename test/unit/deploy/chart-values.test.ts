@@ -3,7 +3,7 @@
  * misspelled and contradictory values.
  *
  * @tools kubernetes
- * @suite ci
+ * @suite release
  */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
