@@ -111,7 +111,9 @@ export class WorkerGate {
       verdict === Verdict.open ||
       kind === PacketKind.segment ||
       (kind === PacketKind.datagram &&
-        (memory.isReply(packet, frame, nowMs) || this.#isConfinedBroadcast(table, peer, frame)));
+        // An answer of the router's DNS server must not lead to another server on its port.
+        ((!mayBeDns && memory.isReply(packet, frame, nowMs)) ||
+          this.#isConfinedBroadcast(table, peer, frame)));
     return isAdmitted && (!mayBeDns || memory.noteDnsClient(packet, frame, peer, nowMs));
   }
 

@@ -165,6 +165,19 @@ test("a worker's surplus of DNS clients is reported, and closes no published por
   assert.deepEqual(ask('10.32.0.9'), sources);
 });
 
+test("an answered DNS query does not keep a worker's way to port 53 open", () => {
+  const dns = {
+    addresses: new Set([parseIp(CABIN)]),
+    ports: { protocol: UDP, first: 53, last: 53 },
+  };
+  const { network, cabin, passes, close } = chain({ openings: [dns] });
+  const query = frameOf(udp(SERVER, CABIN, 40_000, 53));
+  assert.ok(passes(query));
+  network.capture(cabin, frameOf(udp(CABIN, SERVER, 53, 40_000), CABIN_MAC, SERVER_MAC));
+  close();
+  assert.ok(!passes(query));
+});
+
 test('a SYN is refused in any disguise, also after a cached flow', () => {
   const { passes } = chain();
   const packet = syn(SERVER, CABIN);
