@@ -22,6 +22,7 @@ import { SAFETY_VIOLATION } from '../../support/safety.js';
 import {
   FILTERED,
   findAnsweringServer,
+  forgetFilterClients,
   listFilterClients,
   startFilter,
   startFilterContainer,
@@ -141,6 +142,8 @@ e2e('another DNS server shares the overlay address', ['dig', 'dnsmasq'], async (
     await home.ok('weave allow --remove host2 host1:53/udp');
     assert.ok(!(await ask(server)).includes('filter'), SAFETY_VIOLATION);
     await waitServer('router', server);
+    // The worker's queries so far were permitted.
+    await forgetFilterClients(home);
     await home.ok('weave allow --remove host2 host1:22; weave allow --remove nobody host1');
     await waitServer('filter', cabin);
   });

@@ -24,6 +24,8 @@ export const startFilterContainer = (host: WholeHost, options: string): Promise<
       $(for path in /usr /lib /lib64 /etc/passwd /etc/group; do
           [ ! -e $path ] || echo -v $path:$path:ro; done) busybox ${dnsmasq('-k')}`);
 
+export const forgetFilterClients = (host: WholeHost): Promise<string> => host.ok(`: >${LOG}`);
+
 /** Returns the source addresses of the queries that the filter has received. */
 export async function listFilterClients(host: WholeHost): Promise<string[]> {
   const log = await host.ok(`cat ${LOG}`);
