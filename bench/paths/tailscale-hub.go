@@ -1,5 +1,6 @@
 // Command tailscale-hub stands in for Tailscale's hosted services. It runs their test control
-// server on port 80, with peer relays allowed, and their production DERP and STUN servers.
+// server on port 80, with peer relays and subnet routes allowed, and
+// their production DERP and STUN servers.
 //
 //	tailscale-hub PUBLIC_ADDRESS
 package main
@@ -10,7 +11,10 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
+	"slices"
+	"time"
 
 	"tailscale.com/derp/derpserver"
 	"tailscale.com/net/stunserver"
@@ -38,10 +42,34 @@ func main() {
 		Name: "hub", RegionID: 1, HostName: address, IPv4: address, IPv6: "none", InsecureForTests: true,
 	}
 	region := &tailcfg.DERPRegion{RegionID: 1, RegionCode: "hub", Nodes: []*tailcfg.DERPNode{node}}
-	log.Fatal(http.ListenAndServe(":80", &testcontrol.Server{
+	control := &testcontrol.Server{
 		DERPMap:         &tailcfg.DERPMap{Regions: map[tailcfg.DERPRegionID]*tailcfg.DERPRegion{1: region}},
 		ExplicitBaseURL: "http://" + address,
 		AllOnline:       true,
 		PeerRelayGrants: true,
-	}))
+	}
+	go approveRoutes(control)
+	log.Fatal(http.ListenAndServe(":80", control))
+}
+
+// approveRoutes approves every advertised subnet route, as an operator would in the admin console.
+func approveRoutes(control *testcontrol.Server) {
+	approved := map[key.NodePublic][]netip.Prefix{}
+	for range time.Tick(500 * time.Millisecond) {
+		for _, node := range control.AllNodes() {
+			if !node.Hostinfo.Valid() {
+				continue
+			}
+			routes := node.Hostinfo.RoutableIPs().AsSlice()
+			if slices.Equal(routes, approved[node.Key]) {
+				continue
+			}
+			approved[node.Key] = routes
+			control.SetSubnetRoutes(node.Key, routes)
+			// This sends the change to the other nodes.
+			for _, other := range control.AllNodes() {
+				control.UpdateNode(other)
+			}
+		}
+	}
 }

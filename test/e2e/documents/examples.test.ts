@@ -45,6 +45,7 @@ const TESTED_ELSEWHERE = {
   'docs/docker.md, Podman': 'e2e/cni/podman',
   'docs/docker.md, Split a Compose project': 'e2e/docker/split-project',
   'docs/access.md, Grants': 'e2e/docker/grants',
+  'docs/routes.md, Beside another VPN': 'e2e/documents/other-vpn',
   'docs/home-and-cloud.md': 'cluster/home-and-cloud',
   'docs/kubernetes.md': 'cluster/install',
   'docs/operate.md': 'boot/service',

@@ -12,7 +12,7 @@ const MODULE = 'tailscale.com@v1.106.5';
  */
 const FEATURES = [
   ...['cli', 'dns', 'health', 'ipnbus', 'iptables', 'listenrawdisco', 'nattraversal', 'osrouter'],
-  ...['udptransport', 'unixsocketidentity', 'useroutes'],
+  ...['advertiseroutes', 'udptransport', 'unixsocketidentity', 'useroutes'],
   // The control server does not compile without it.
   'tailnetlock',
 ];
