@@ -6,13 +6,13 @@
 import { execFileSync } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { benchmarkImpairedLinks } from './impaired.js';
-import { type BenchmarkOverlayDeps, benchmarkOverlay } from './measure/measure-system.js';
-import type { BenchOptions } from './options.js';
-import { type ComparedResult, compareBuilds, formatComparison } from './report/comparison.js';
-import { BENCH_METRICS, type BenchMetricKey, listFailures } from './sample.js';
-import type { SystemUnderTest } from './system.js';
-import { createVariantOfBuild } from './systems/ours.js';
+import { benchmarkImpairedLinks } from './impaired.ts';
+import { type BenchmarkOverlayDeps, benchmarkOverlay } from './measure/measure-system.ts';
+import type { BenchOptions } from './options.ts';
+import { type ComparedResult, compareBuilds, formatComparison } from './report/comparison.ts';
+import { BENCH_METRICS, type BenchMetricKey, listFailures } from './sample.ts';
+import type { SystemUnderTest } from './system.ts';
+import { createVariantOfBuild } from './systems/ours.ts';
 
 const PROJECT_ROOT = join(import.meta.dirname, '../..');
 const CACHE = join(PROJECT_ROOT, 'node_modules/.cache/bench-commits');

@@ -3,8 +3,8 @@
  * benchmark's addresses are in one of them. Load this module with `node --import`.
  */
 import { MessagePort } from 'node:worker_threads';
-import type { DataPlaneCommand } from '../fastdp/io/thread-messages.js';
-import { makeGuardTable } from './guard-table.js';
+import type { DataPlaneCommand } from '../fastdp/io/thread-messages.ts';
+import { makeGuardTable } from './guard-table.ts';
 
 // The router is a bundle, so its commands to the data plane thread are the only place to intervene.
 const { postMessage } = MessagePort.prototype;

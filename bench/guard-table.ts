@@ -1,7 +1,7 @@
 /** Builds the address guard's table for the benchmarks. */
-import type { AddressGuardTable } from '../fastdp/address-guard.js';
-import { parseCidr } from '../lib/core/ip.js';
-import type { PeerName } from '../lib/core/peer-name.js';
+import type { AddressGuardTable } from '../fastdp/address-guard.ts';
+import { parseCidr } from '../lib/core/ip.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
 
 /**
  * Grants `count` IPv4 ranges, starting with 10.77.0.0/24, and as many IPv6 ranges to the workers.

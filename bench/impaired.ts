@@ -3,19 +3,19 @@
  * also measured without an overlay, which shows the limits of the emulator and of TCP itself.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorText } from '../lib/core/errors.js';
-import type { Impairments } from '../test/support/lab/impairments.js';
-import { waitReachable } from './measure/latency.js';
-import type { BenchmarkOverlayDeps } from './measure/measure-system.js';
-import { trackStealTime, waitForIdleCpu } from './measure/quiet.js';
-import { measureTcp, startTcpServer } from './measure/tcp.js';
-import type { BenchOptions } from './options.js';
-import { finiteValues, median } from './report/statistics.js';
-import { alignColumns, formatValue } from './report/table.js';
-import { REORDERING_LIMITS } from './report/targets.js';
-import { atLeast, type PerformanceTarget } from './report/verdict.js';
-import { BenchNetwork } from './setting.js';
-import type { SystemUnderTest } from './system.js';
+import { errorText } from '../lib/core/errors.ts';
+import type { Impairments } from '../test/support/lab/impairments.ts';
+import { waitReachable } from './measure/latency.ts';
+import type { BenchmarkOverlayDeps } from './measure/measure-system.ts';
+import { trackStealTime, waitForIdleCpu } from './measure/quiet.ts';
+import { measureTcp, startTcpServer } from './measure/tcp.ts';
+import type { BenchOptions } from './options.ts';
+import { finiteValues, median } from './report/statistics.ts';
+import { alignColumns, formatValue } from './report/table.ts';
+import { REORDERING_LIMITS } from './report/targets.ts';
+import { atLeast, type PerformanceTarget } from './report/verdict.ts';
+import { BenchNetwork } from './setting.ts';
+import type { SystemUnderTest } from './system.ts';
 
 const LOSS = { lossPercent: 1 };
 const DELAY = { delayMs: 25 };

@@ -5,16 +5,16 @@
  *   npm run bench -- interfaces [--against COMMIT] [--rounds N] [--check]
  */
 import { dirname } from 'node:path';
-import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
-import { bootDockerHosts } from '../test/support/lab/compose-hosts.js';
-import { Lab } from '../test/support/lab/lab.js';
-import type { WholeHost } from '../test/support/lab/whole-host.js';
-import { buildCommit } from './against.js';
-import { describeMachine, formatMachineSummary } from './machine.js';
-import { median } from './report/statistics.js';
-import { alignColumns, formatTargets, formatValue } from './report/table.js';
-import { INTERFACE_LIMITS } from './report/targets.js';
-import { atMost, hasRegression, type PerformanceTarget } from './report/verdict.js';
+import { parseProgramOptions } from '../lib/core/io/developer-tools.ts';
+import { bootDockerHosts } from '../test/support/lab/compose-hosts.ts';
+import { Lab } from '../test/support/lab/lab.ts';
+import type { WholeHost } from '../test/support/lab/whole-host.ts';
+import { buildCommit } from './against.ts';
+import { describeMachine, formatMachineSummary } from './machine.ts';
+import { median } from './report/statistics.ts';
+import { alignColumns, formatTargets, formatValue } from './report/table.ts';
+import { INTERFACE_LIMITS } from './report/targets.ts';
+import { atMost, hasRegression, type PerformanceTarget } from './report/verdict.ts';
 
 const { values: options } = parseProgramOptions({
   options: {

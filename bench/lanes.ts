@@ -7,9 +7,9 @@
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
-import { PASSWORD, startMesh } from '../test/support/e2e.js';
-import { Host } from '../test/support/lab/host.js';
-import { Lab } from '../test/support/lab/lab.js';
+import { PASSWORD, startMesh } from '../test/support/e2e.ts';
+import { Host } from '../test/support/lab/host.ts';
+import { Lab } from '../test/support/lab/lab.ts';
 import {
   countLanes,
   moveWorkload,
@@ -17,15 +17,15 @@ import {
   setFirewall,
   startStreams,
   waitLanes,
-} from '../test/support/lab/lanes.js';
-import { switchedHosts } from '../test/support/lab/topologies.js';
-import { describeMachine, formatMachineSummary } from './machine.js';
-import { measureTcp, startTcpServer } from './measure/tcp.js';
-import { UDP_AGENT_PATH } from './measure/udp.js';
-import { median } from './report/statistics.js';
-import { formatTargets } from './report/table.js';
-import { atLeast, atMost, hasRegression } from './report/verdict.js';
-import { BenchNetwork } from './setting.js';
+} from '../test/support/lab/lanes.ts';
+import { switchedHosts } from '../test/support/lab/topologies.ts';
+import { describeMachine, formatMachineSummary } from './machine.ts';
+import { measureTcp, startTcpServer } from './measure/tcp.ts';
+import { UDP_AGENT_PATH } from './measure/udp.ts';
+import { median } from './report/statistics.ts';
+import { formatTargets } from './report/table.ts';
+import { atLeast, atMost, hasRegression } from './report/verdict.ts';
+import { BenchNetwork } from './setting.ts';
 
 const WARM_UP_SECONDS = 5;
 const SECONDS = 5;

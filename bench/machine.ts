@@ -1,6 +1,6 @@
 /** Describes the hardware and software that the benchmark runs on. */
 import { availableParallelism, cpus, loadavg, release, totalmem } from 'node:os';
-import type { MachineInfo } from './sample.js';
+import type { MachineInfo } from './sample.ts';
 
 export function describeMachine(): MachineInfo {
   return {

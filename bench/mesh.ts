@@ -7,16 +7,16 @@
  */
 import { writeFileSync } from 'node:fs';
 import { availableParallelism, cpus } from 'node:os';
-import { findProgram, parseProgramOptions } from '../lib/core/io/developer-tools.js';
-import { type Host, ownRouter, type RouterKind } from '../test/support/lab/host.js';
-import { Lab } from '../test/support/lab/lab.js';
-import { legacyRouter } from '../test/support/lab/real-router.js';
-import { switchedHosts } from '../test/support/lab/topologies.js';
-import { Workload } from '../test/support/lab/workload.js';
-import { FINE_INTERVAL_MS, holdFor, waitFor } from '../test/support/wait.js';
-import { median } from './report/statistics.js';
-import { formatTargets } from './report/table.js';
-import { atLeast, below, hasRegression, type PerformanceTarget } from './report/verdict.js';
+import { findProgram, parseProgramOptions } from '../lib/core/io/developer-tools.ts';
+import { type Host, ownRouter, type RouterKind } from '../test/support/lab/host.ts';
+import { Lab } from '../test/support/lab/lab.ts';
+import { legacyRouter } from '../test/support/lab/real-router.ts';
+import { switchedHosts } from '../test/support/lab/topologies.ts';
+import { Workload } from '../test/support/lab/workload.ts';
+import { FINE_INTERVAL_MS, holdFor, waitFor } from '../test/support/wait.ts';
+import { median } from './report/statistics.ts';
+import { formatTargets } from './report/table.ts';
+import { atLeast, below, hasRegression, type PerformanceTarget } from './report/verdict.ts';
 
 const WORKLOAD_MTU = 1376;
 const IDLE_MS = 5_000;

@@ -6,24 +6,24 @@
  * processing step.
  */
 
-import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.js';
-import { encodeDnsNameEntries } from '../dns/name-replicator.js';
-import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/message-codec.js';
-import { ByteWriter, encodeUtf8 } from '../lib/core/bytes.js';
-import { SigningKey } from '../lib/core/crypto/host-key.js';
-import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../lib/core/limits.js';
-import type { Ipv4 } from '../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import * as trust from '../mesh/members/trust-record.js';
-import * as hostRecords from '../mesh/records/signed-record.js';
-import { encodeTopology } from '../mesh/topology/legacy-topology-codec.js';
-import { type FullHost, makeFullHost } from '../test/sim/world/machines.js';
-import { fixedGossipData } from '../test/sim/world/malicious-member.js';
-import { SeededRandom } from '../test/sim/world/seeded-random.js';
-import { SimNetwork } from '../test/sim/world/sim-network.js';
-import { hostKeyOf, networkPassword } from '../test/support/members.js';
-import { encodeCompactTopology, entry, link, linkMap } from '../test/support/topology.js';
-import { alignColumns } from './report/table.js';
+import { nameserverGossipCodec } from '../dns/legacy/gossip-codec.ts';
+import { encodeDnsNameEntries } from '../dns/name-replicator.ts';
+import { decodeIpamState, encodeIpamState, MAX_RING_ENTRIES } from '../ipam/peers/message-codec.ts';
+import { ByteWriter, encodeUtf8 } from '../lib/core/bytes.ts';
+import { SigningKey } from '../lib/core/crypto/host-key.ts';
+import { MAX_CONTROL_FRAME_BYTES, MAX_PEERS } from '../lib/core/limits.ts';
+import type { Ipv4 } from '../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import * as trust from '../mesh/members/trust-record.ts';
+import * as hostRecords from '../mesh/records/signed-record.ts';
+import { encodeTopology } from '../mesh/topology/legacy-topology-codec.ts';
+import { type FullHost, makeFullHost } from '../test/sim/world/machines.ts';
+import { fixedGossipData } from '../test/sim/world/malicious-member.ts';
+import { SeededRandom } from '../test/sim/world/seeded-random.ts';
+import { SimNetwork } from '../test/sim/world/sim-network.ts';
+import { hostKeyOf, networkPassword } from '../test/support/members.ts';
+import { encodeCompactTopology, entry, link, linkMap } from '../test/support/topology.ts';
+import { alignColumns } from './report/table.ts';
 
 const [RECEIVER, SENDER] = [1, 2] as PeerName[] as [PeerName, PeerName];
 /**

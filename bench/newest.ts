@@ -7,8 +7,8 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { basename, delimiter, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { CompetitorRelease } from './sample.js';
-import type { SourceBuildSpec, SystemUnderTest } from './system.js';
+import type { CompetitorRelease } from './sample.ts';
+import type { SourceBuildSpec, SystemUnderTest } from './system.ts';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /**

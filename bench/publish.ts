@@ -6,15 +6,15 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import type { Host } from '../test/support/lab/host.js';
-import { Lab } from '../test/support/lab/lab.js';
-import { createPublishedHome, SERVER_ADDRESSES } from '../test/support/lab/published-home.js';
-import { runSync } from '../test/support/shell.js';
-import { describeMachine, formatMachineSummary } from './machine.js';
-import { waitForTcpListener } from './measure/tcp.js';
-import { median } from './report/statistics.js';
-import { formatTargets } from './report/table.js';
-import { atLeast, hasRegression } from './report/verdict.js';
+import type { Host } from '../test/support/lab/host.ts';
+import { Lab } from '../test/support/lab/lab.ts';
+import { createPublishedHome, SERVER_ADDRESSES } from '../test/support/lab/published-home.ts';
+import { runSync } from '../test/support/shell.ts';
+import { describeMachine, formatMachineSummary } from './machine.ts';
+import { waitForTcpListener } from './measure/tcp.ts';
+import { median } from './report/statistics.ts';
+import { formatTargets } from './report/table.ts';
+import { atLeast, hasRegression } from './report/verdict.ts';
 
 const { values } = parseArgs({
   options: {

@@ -8,21 +8,21 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { errorText } from '../lib/core/errors.js';
-import { benchmarkAgainst } from './against.js';
+import { errorText } from '../lib/core/errors.ts';
+import { benchmarkAgainst } from './against.ts';
 import {
   benchmarkImpairedLinks,
   evaluateImpairedTargets,
   formatImpairedResults,
   type ImpairedSample,
-} from './impaired.js';
-import { describeMachine, formatMachineSummary } from './machine.js';
-import { benchmarkOverlay } from './measure/measure-system.js';
-import { IDLE_CPU_UTILISATION_THRESHOLD } from './measure/quiet.js';
-import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro/run.js';
-import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from './newest.js';
-import { type BenchOptions, parseBenchOptions, USAGE } from './options.js';
-import { drawChart, drawSummaryChart } from './report/chart.js';
+} from './impaired.ts';
+import { describeMachine, formatMachineSummary } from './machine.ts';
+import { benchmarkOverlay } from './measure/measure-system.ts';
+import { IDLE_CPU_UTILISATION_THRESHOLD } from './measure/quiet.ts';
+import { type MicrobenchmarkReport, runMicrobenchmarks } from './micro/run.ts';
+import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from './newest.ts';
+import { type BenchOptions, parseBenchOptions, USAGE } from './options.ts';
+import { drawChart, drawSummaryChart } from './report/chart.ts';
 import {
   appendVersionToLabel,
   formatApplicationResults,
@@ -31,13 +31,13 @@ import {
   formatSpeedResults,
   formatTargets,
   formatValue,
-} from './report/table.js';
+} from './report/table.ts';
 import {
   evaluateApplicationTargets,
   evaluateMicrobenchmarkTargets,
   evaluateSpeedTargets,
-} from './report/targets.js';
-import { hasRegression, type PerformanceTarget } from './report/verdict.js';
+} from './report/targets.ts';
+import { hasRegression, type PerformanceTarget } from './report/verdict.ts';
 import {
   type BenchSample,
   type CompetitorRelease,
@@ -45,14 +45,14 @@ import {
   listFailedSystems,
   listFailures,
   type SkippedSystem,
-} from './sample.js';
-import type { SystemUnderTest } from './system.js';
+} from './sample.ts';
+import type { SystemUnderTest } from './system.ts';
 import {
   describeMissingPrograms,
   IMPAIRED_SYSTEM_IDS,
   SYSTEMS_UNDER_TEST,
   selectSystemsUnderTest,
-} from './systems/system-list.js';
+} from './systems/system-list.ts';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */

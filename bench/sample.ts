@@ -1,5 +1,5 @@
 /** Defines the metrics collected for each system and the result types stored in latest.json. */
-import { finiteValues, median } from './report/statistics.js';
+import { finiteValues, median } from './report/statistics.ts';
 
 interface MetricDefinition {
   readonly label: string;

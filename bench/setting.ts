@@ -10,13 +10,13 @@
  */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { addImpairedLink, type ImpairedLink } from '../test/support/lab/impaired-link.js';
-import { type BackgroundProcess, Lab } from '../test/support/lab/lab.js';
-import { addAddresses, underlayAddresses } from '../test/support/lab/underlay.js';
-import { runSync } from '../test/support/shell.js';
-import { waitFor } from '../test/support/wait.js';
-import type { BenchEndpoint } from './endpoint.js';
-import { type BenchOptions, JUMBO_WORKLOAD_MTU, WORKLOAD_MTU } from './options.js';
+import { addImpairedLink, type ImpairedLink } from '../test/support/lab/impaired-link.ts';
+import { type BackgroundProcess, Lab } from '../test/support/lab/lab.ts';
+import { addAddresses, underlayAddresses } from '../test/support/lab/underlay.ts';
+import { runSync } from '../test/support/shell.ts';
+import { waitFor } from '../test/support/wait.ts';
+import type { BenchEndpoint } from './endpoint.ts';
+import { type BenchOptions, JUMBO_WORKLOAD_MTU, WORKLOAD_MTU } from './options.ts';
 
 const BRIDGE = 'weave';
 const TUNNEL_DEADLINE_MS = 15_000;

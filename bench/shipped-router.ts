@@ -4,9 +4,9 @@
  * Node.js binary has to be substituted.
  */
 import { join } from 'node:path';
-import { type Architecture, NODE_RUNTIME } from '../deploy/package/executables.js';
-import { fetchNode } from '../deploy/package/fetch-npm-package.js';
-import { ownRouter, type RouterKind } from '../test/support/lab/host.js';
+import { type Architecture, NODE_RUNTIME } from '../deploy/package/executables.ts';
+import { fetchNode } from '../deploy/package/fetch-npm-package.ts';
+import { ownRouter, type RouterKind } from '../test/support/lab/host.ts';
 
 /** The download cache, which `npm run package` also uses. */
 const RUNTIME_CACHE = join(import.meta.dirname, '../../dist-packages/runtimes');

@@ -1,7 +1,7 @@
 /** Defines the interface that each benchmarked overlay or baseline implements. */
-import type { BenchEndpoint } from './endpoint.js';
-import type { BenchOptions } from './options.js';
-import type { BenchNetwork } from './setting.js';
+import type { BenchEndpoint } from './endpoint.ts';
+import type { BenchOptions } from './options.ts';
+import type { BenchNetwork } from './setting.ts';
 
 export interface RunningSystemUnderTest {
   readonly from: BenchEndpoint;

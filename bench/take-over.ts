@@ -8,16 +8,16 @@
 import { readdirSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import { setThreadNice } from '../lib/sys/cpu-scheduling.js';
-import { PASSWORD, startMesh } from '../test/support/e2e.js';
-import type { Host } from '../test/support/lab/host.js';
-import { type BackgroundProcess, Lab } from '../test/support/lab/lab.js';
-import { switchedHosts } from '../test/support/lab/topologies.js';
-import { Workload } from '../test/support/lab/workload.js';
-import { PingStream } from '../test/support/traffic/ping-stream.js';
-import { waitFor } from '../test/support/wait.js';
-import { describeMachine, formatMachineSummary } from './machine.js';
-import { median } from './report/statistics.js';
+import { setThreadNice } from '../lib/sys/cpu-scheduling.ts';
+import { PASSWORD, startMesh } from '../test/support/e2e.ts';
+import type { Host } from '../test/support/lab/host.ts';
+import { type BackgroundProcess, Lab } from '../test/support/lab/lab.ts';
+import { switchedHosts } from '../test/support/lab/topologies.ts';
+import { Workload } from '../test/support/lab/workload.ts';
+import { PingStream } from '../test/support/traffic/ping-stream.ts';
+import { waitFor } from '../test/support/wait.ts';
+import { describeMachine, formatMachineSummary } from './machine.ts';
+import { median } from './report/statistics.ts';
 
 const SAMPLE_INTERVAL_MS = 4;
 const PING_INTERVAL_SECONDS = '0.004';

@@ -5,12 +5,12 @@
  */
 import { spawnSync } from 'node:child_process';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { createHttpTransport } from '../lib/api/io/http-transport.js';
-import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
-import { listCandidateApiAddresses } from '../lib/api/router-address.js';
-import { RouterClient } from '../lib/api/router-client.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { readPackageVersion } from '../lib/core/io/package-file.js';
+import { createHttpTransport } from '../lib/api/io/http-transport.ts';
+import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.ts';
+import { listCandidateApiAddresses } from '../lib/api/router-address.ts';
+import { RouterClient } from '../lib/api/router-client.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { readPackageVersion } from '../lib/core/io/package-file.ts';
 
 /** Longer than the checks of a take-over can last; see router/upgrade/. */
 const UPGRADE_TIMEOUT_MS = 180_000;

@@ -9,9 +9,9 @@ import {
   ADDRESS_SPEC_PATTERN,
   type AddressesReply,
   type AddressSpec,
-} from '../lib/api/workload-endpoints.js';
-import { stripPrefixLength } from '../lib/core/ip.js';
-import { type ChangeOutcome, CommandUsageError } from './command-interface.js';
+} from '../lib/api/workload-endpoints.ts';
+import { stripPrefixLength } from '../lib/core/ip.ts';
+import { type ChangeOutcome, CommandUsageError } from './command-interface.ts';
 
 /** Help text for the ADDRESS argument of the commands that assign IP addresses (attach, expose). */
 export const ADDRESS_HELP =

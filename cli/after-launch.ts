@@ -1,11 +1,11 @@
 /** What `weave launch` and `weave join` wait for once the router has started. */
 
-import { RouterUnreachableError } from '../lib/api/transport.js';
-import { areaOf } from '../lib/core/problem.js';
-import { isConnectionOverTcp, isEstablished } from '../lib/health/connection-problems.js';
-import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.js';
-import { formatProblemLines, problemsOf } from '../lib/health/problem-list.js';
-import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
+import { RouterUnreachableError } from '../lib/api/transport.ts';
+import { areaOf } from '../lib/core/problem.ts';
+import { isConnectionOverTcp, isEstablished } from '../lib/health/connection-problems.ts';
+import { HOST_AREA, isUnencryptedConnection } from '../lib/health/host-health.ts';
+import { formatProblemLines, problemsOf } from '../lib/health/problem-list.ts';
+import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.ts';
 
 const POLL_MS = 50;
 

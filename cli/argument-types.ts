@@ -2,7 +2,7 @@
  * yargs declarations for the kinds of options and positional arguments that `weave` has. The
  * description of an option with a value starts with the value's name, as in `FILE: read …`.
  */
-import { CommandUsageError } from './command-interface.js';
+import { CommandUsageError } from './command-interface.ts';
 
 /** yargs collects the values of a repeated option in an array. */
 type Given = string | string[];

@@ -3,7 +3,7 @@
  * names, so an old script could otherwise stop or reset the wrong router.
  */
 import { hostname, networkInterfaces } from 'node:os';
-import { CliCommandError, EXIT_CODES } from './command-interface.js';
+import { CliCommandError, EXIT_CODES } from './command-interface.ts';
 
 /** Throws a `CliCommandError` if the value of DOCKER_HOST names a host other than this one. */
 export function assertLocalDockerHost(dockerHost = ''): void {

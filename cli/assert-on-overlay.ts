@@ -1,11 +1,11 @@
 /** Detects the addresses that `weave ping` and `weave trace` cannot probe. */
-import { PING_ENDPOINT } from '../lib/api/probe-endpoints.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.js';
-import type { ResolvedEndpoint } from '../lib/health/find-endpoint.js';
-import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.js';
+import { PING_ENDPOINT } from '../lib/api/probe-endpoints.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { WorkloadEndpoints } from '../lib/api/workload-endpoints.ts';
+import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.ts';
+import { cidrContains, isIpv6, parseCidr, parseIp } from '../lib/core/ip.ts';
+import type { ResolvedEndpoint } from '../lib/health/find-endpoint.ts';
+import { CliCommandError, type CommandContext, EXIT_CODES } from './command-interface.ts';
 
 const PROBE_COUNT = 2;
 

@@ -1,7 +1,7 @@
 /** Tells the user why a request is blocked when address allocation takes a long time. */
-import { WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { formatProblem } from '../lib/core/problem.js';
-import { type CommandContext, ignoreRouterError } from './command-interface.js';
+import { WorkloadEndpoints } from '../lib/api/workload-endpoints.ts';
+import { formatProblem } from '../lib/core/problem.ts';
+import { type CommandContext, ignoreRouterError } from './command-interface.ts';
 
 /**
  * How long to wait for an IP address before explaining the delay to the user. This is longer than

@@ -1,10 +1,10 @@
 /** Brings the router's view of the other hosts up to date before a command reports on them. */
 
-import { SURVEY_ENDPOINT } from '../lib/api/host-survey.js';
-import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../lib/api/probe-endpoints.js';
-import { ApiResponseError } from '../lib/api/transport.js';
-import { joinLabels } from '../lib/core/untrusted-text.js';
-import type { CommandContext } from './command-interface.js';
+import { SURVEY_ENDPOINT } from '../lib/api/host-survey.ts';
+import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../lib/api/probe-endpoints.ts';
+import { ApiResponseError } from '../lib/api/transport.ts';
+import { joinLabels } from '../lib/core/untrusted-text.ts';
+import type { CommandContext } from './command-interface.ts';
 
 const MAX_NAMED_HOSTS = 5;
 

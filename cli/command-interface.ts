@@ -3,11 +3,11 @@
  * fails.
  */
 import type { Argv, CommandModule } from 'yargs';
-import type { RouterClient } from '../lib/api/router-client.js';
-import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../lib/api/transport.js';
-import { DecodeError, RequestError } from '../lib/core/errors.js';
-import { HostsFileError } from '../lib/core/etc-hosts/container-entries.js';
-import type { HostActions } from './host-actions.js';
+import type { RouterClient } from '../lib/api/router-client.ts';
+import { ApiErrorStatus, ApiResponseError, RouterUnreachableError } from '../lib/api/transport.ts';
+import { DecodeError, RequestError } from '../lib/core/errors.ts';
+import { HostsFileError } from '../lib/core/etc-hosts/container-entries.ts';
+import type { HostActions } from './host-actions.ts';
 
 export const joinLines = (lines: readonly string[]): string =>
   lines.map((line) => `${line}\n`).join('');

@@ -1,6 +1,6 @@
 /** Configures yargs, and lets it validate a command line and call the command's handler. */
 import yargs, { type Argv, type InferredOptionTypes } from 'yargs';
-import { flag, value } from './argument-types.js';
+import { flag, value } from './argument-types.ts';
 import {
   type Command,
   type CommandContext,
@@ -8,8 +8,8 @@ import {
   commandName,
   EXIT_CODES,
   type HandlerArgs,
-} from './command-interface.js';
-import { removeOptionFromArgs } from './router-arguments.js';
+} from './command-interface.ts';
+import { removeOptionFromArgs } from './router-arguments.ts';
 
 /** The options that may appear before or after any command. */
 export const GLOBAL_OPTIONS = {

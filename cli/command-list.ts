@@ -1,33 +1,33 @@
 /** Lists all `weave` subcommands, in the order in which `weave help --all` prints them. */
 
-import { type Command, type CommandGroup, commandName } from './command-interface.js';
-import { allow } from './commands/allow.js';
-import { attach, detach } from './commands/attach.js';
-import { bugreport } from './commands/bugreport.js';
-import { compose } from './commands/compose.js';
-import { connect, forget } from './commands/connect.js';
-import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.js';
-import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.js';
-import { doctor } from './commands/doctor.js';
-import { events } from './commands/events.js';
-import { expose, hide } from './commands/expose.js';
-import { grant } from './commands/grant.js';
-import { ipam, prime, rmpeer } from './commands/ipam.js';
-import { join, joinToken } from './commands/join.js';
-import { launch } from './commands/launch.js';
-import { password, remove, rename } from './commands/members.js';
-import { npc } from './commands/npc.js';
-import { ping } from './commands/ping.js';
-import { ps } from './commands/ps.js';
-import { publish } from './commands/publish.js';
-import { report } from './commands/report.js';
-import { route } from './commands/route.js';
-import { setup } from './commands/setup.js';
-import { status } from './commands/status.js';
-import { reset, stop } from './commands/stop.js';
-import { top } from './commands/top.js';
-import { trace } from './commands/trace.js';
-import { version } from './commands/version.js';
+import { type Command, type CommandGroup, commandName } from './command-interface.ts';
+import { allow } from './commands/allow.ts';
+import { attach, detach } from './commands/attach.ts';
+import { bugreport } from './commands/bugreport.ts';
+import { compose } from './commands/compose.ts';
+import { connect, forget } from './commands/connect.ts';
+import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.ts';
+import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.ts';
+import { doctor } from './commands/doctor.ts';
+import { events } from './commands/events.ts';
+import { expose, hide } from './commands/expose.ts';
+import { grant } from './commands/grant.ts';
+import { ipam, prime, rmpeer } from './commands/ipam.ts';
+import { join, joinToken } from './commands/join.ts';
+import { launch } from './commands/launch.ts';
+import { password, remove, rename } from './commands/members.ts';
+import { npc } from './commands/npc.ts';
+import { ping } from './commands/ping.ts';
+import { ps } from './commands/ps.ts';
+import { publish } from './commands/publish.ts';
+import { report } from './commands/report.ts';
+import { route } from './commands/route.ts';
+import { setup } from './commands/setup.ts';
+import { status } from './commands/status.ts';
+import { reset, stop } from './commands/stop.ts';
+import { top } from './commands/top.ts';
+import { trace } from './commands/trace.ts';
+import { version } from './commands/version.ts';
 
 /** The commands that exist only for compatibility. `weave help --all` lists them apart. */
 export const WEAVE_NET_2_GROUP: CommandGroup = [

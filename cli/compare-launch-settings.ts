@@ -1,6 +1,6 @@
 /** Decides what `weave launch` has to change about a router that is already running. */
-import type { RequestedSettings, RouterSettings } from '../lib/api/settings-endpoint.js';
-import { CliCommandError, EXIT_CODES } from './command-interface.js';
+import type { RequestedSettings, RouterSettings } from '../lib/api/settings-endpoint.ts';
+import { CliCommandError, EXIT_CODES } from './command-interface.ts';
 
 const STOP_FIRST = "run 'weave stop' first";
 const LEAVE_FIRST = "run 'weave reset' first, which removes this host from its network";

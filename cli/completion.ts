@@ -1,7 +1,7 @@
 /** `weave completion` prints a shell script that asks yargs for completions on each Tab key. */
-import { required } from './argument-types.js';
-import { type Command, defineCommand, joinLines } from './command-interface.js';
-import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
+import { required } from './argument-types.ts';
+import { type Command, defineCommand, joinLines } from './command-interface.ts';
+import { createParser, GLOBAL_OPTIONS } from './command-line-parser.ts';
 
 const SHELLS = ['bash', 'zsh', 'fish'] as const;
 

@@ -3,11 +3,11 @@
  * anonymous volumes, and `up` reconnects containers without their aliases. `up --force-recreate`
  * fails halfway if a service that it does not name is running, and old versions keep the bridge.
  */
-import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.js';
-import { sh } from '../lib/core/shell.js';
-import { hasOutsiders } from './compose-networks.js';
-import type { Override } from './io/compose-override.js';
-import { type ComposeProject, countReplicas } from './io/compose-project.js';
+import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.ts';
+import { sh } from '../lib/core/shell.ts';
+import { hasOutsiders } from './compose-networks.ts';
+import type { Override } from './io/compose-override.ts';
+import { type ComposeProject, countReplicas } from './io/compose-project.ts';
 
 interface Invocations {
   readonly compose: readonly string[];

@@ -1,7 +1,7 @@
 /** Explains the ports of a host that the overlay cannot reach, whatever the rules allow. */
-import type { PortSpec } from '../lib/api/network-policy-endpoints.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { formatHostLabel, type ResolvedEndpoint } from '../lib/health/find-endpoint.js';
+import type { PortSpec } from '../lib/api/network-policy-endpoints.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { formatHostLabel, type ResolvedEndpoint } from '../lib/health/find-endpoint.ts';
 
 interface Flow {
   readonly source: ResolvedEndpoint;

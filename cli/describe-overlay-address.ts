@@ -2,8 +2,8 @@
  * Builds the message that `weave launch` and `weave join` print on success. It shows this host's
  * overlay address and suggests another host to ping.
  */
-import { sh } from '../lib/core/shell.js';
-import type { CommandContext } from './command-interface.js';
+import { sh } from '../lib/core/shell.ts';
+import type { CommandContext } from './command-interface.ts';
 
 const POLL_MS = 50;
 const TIMEOUT_MS = 10_000;

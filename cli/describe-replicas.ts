@@ -1,11 +1,11 @@
 /** Says which workload `weave ping` and `weave trace` test when several have the given name. */
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { joinLabels } from '../lib/core/untrusted-text.js';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { joinLabels } from '../lib/core/untrusted-text.ts';
 import {
   formatHostLabel,
   type Replica,
   type ResolvedEndpoint,
-} from '../lib/health/find-endpoint.js';
+} from '../lib/health/find-endpoint.ts';
 
 const MAX_NAMED_REPLICAS = 5;
 

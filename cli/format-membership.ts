@@ -1,6 +1,6 @@
 /** Formats join tokens, and the preview and result of a removal or a password rotation. */
 
-import type { ListedJoinToken } from '../lib/api/join/join-endpoints.js';
+import type { ListedJoinToken } from '../lib/api/join/join-endpoints.ts';
 import type {
   ListedEntry,
   ListedHost,
@@ -8,11 +8,11 @@ import type {
   MembersChangeSummary,
   RevokedJoinToken,
   RotationSummary,
-} from '../lib/api/membership-endpoints.js';
-import { formatLocalTime } from '../lib/api/overview-format.js';
-import { sh } from '../lib/core/shell.js';
-import { joinLabels } from '../lib/core/untrusted-text.js';
-import { formatTable } from './format-table.js';
+} from '../lib/api/membership-endpoints.ts';
+import { formatLocalTime } from '../lib/api/overview-format.ts';
+import { sh } from '../lib/core/shell.ts';
+import { joinLabels } from '../lib/core/untrusted-text.ts';
+import { formatTable } from './format-table.ts';
 
 /** Maximum number of hosts to name in one sentence. Tables are never truncated. */
 const MAX_NAMES = 20;

@@ -1,5 +1,5 @@
 /** Formats the tables of `weave status` and `weave top`. */
-import { escapeUnprintable } from '../lib/core/untrusted-text.js';
+import { escapeUnprintable } from '../lib/core/untrusted-text.ts';
 
 /**
  * Formats a table with aligned columns, and escapes control characters in the cells. Returns the

@@ -1,7 +1,7 @@
 /** Lets yargs format the help for `--help`, the man page and the command reference. */
 import type { Argv } from 'yargs';
-import { type Command, type CommandGroup, commandName } from './command-interface.js';
-import { createParser, GLOBAL_OPTIONS } from './command-line-parser.js';
+import { type Command, type CommandGroup, commandName } from './command-interface.ts';
+import { createParser, GLOBAL_OPTIONS } from './command-line-parser.ts';
 
 // @types/yargs does not have this documented method yet.
 declare module 'yargs' {

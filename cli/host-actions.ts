@@ -7,11 +7,11 @@ import type {
   JoinPath,
   JoinTokenReply,
   NetworkWideOptions,
-} from '../lib/api/join/join-endpoints.js';
-import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
-import type { ContainerHostsFile } from '../lib/core/etc-hosts/container-entries.js';
-import type { Family } from '../lib/core/ip.js';
-import type { ConnectionError } from '../lib/health/connection-problems.js';
+} from '../lib/api/join/join-endpoints.ts';
+import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.ts';
+import type { ContainerHostsFile } from '../lib/core/etc-hosts/container-entries.ts';
+import type { Family } from '../lib/core/ip.ts';
+import type { ConnectionError } from '../lib/health/connection-problems.ts';
 
 export interface LaunchRequest {
   /** Command-line options for `weaver`, the router executable. They never contain secrets. */

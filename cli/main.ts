@@ -1,12 +1,12 @@
 /** Runs the CLI with the real process, host and HTTP transport. */
 
-import { createHttpTransport } from '../lib/api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../lib/api/router-address.js';
-import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
-import { trimArguments, trimVariables } from '../lib/core/pasted-text.js';
-import { setPodState } from '../lib/core/pod-advice.js';
-import { createHostActions } from './io/create-host-actions.js';
-import { runCli } from './run.js';
+import { createHttpTransport } from '../lib/api/io/http-transport.ts';
+import { listCandidateApiAddresses } from '../lib/api/router-address.ts';
+import { readTextOrNull } from '../lib/core/io/tolerant-read.ts';
+import { trimArguments, trimVariables } from '../lib/core/pasted-text.ts';
+import { setPodState } from '../lib/core/pod-advice.ts';
+import { createHostActions } from './io/create-host-actions.ts';
+import { runCli } from './run.ts';
 
 // Create files as world-readable, even if root has a stricter umask. Code that writes secrets sets
 // a restrictive file mode explicitly.

@@ -5,12 +5,12 @@
  * Source: spec/weave-net-2/wire-protocol.md 7.
  */
 
-import type { ClaimedLink } from '../lib/api/host-survey.js';
-import type { LinkSummary } from '../lib/api/network-overview.js';
-import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.js';
-import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.js';
-import { formatHostLabel } from '../lib/health/find-endpoint.js';
-import { summarizeLink } from '../lib/health/host-health.js';
+import type { ClaimedLink } from '../lib/api/host-survey.ts';
+import type { LinkSummary } from '../lib/api/network-overview.ts';
+import type { PeerStatusReport, RouterStatusReport } from '../lib/api/status-report.ts';
+import { isConnectionOverTcp, isTcpForced } from '../lib/health/connection-problems.ts';
+import { formatHostLabel } from '../lib/health/find-endpoint.ts';
+import { summarizeLink } from '../lib/health/host-health.ts';
 
 /** One hop between two adjacent hosts. */
 interface PathHop {

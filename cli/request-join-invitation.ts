@@ -4,20 +4,20 @@ import {
   JOIN_TOKEN_ENDPOINT,
   type JoinTokenReply,
   type JoinTokenRequest,
-} from '../lib/api/join/join-endpoints.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { ApiResponseError } from '../lib/api/transport.js';
-import { parseEndpoint } from '../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.js';
+} from '../lib/api/join/join-endpoints.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { ApiResponseError } from '../lib/api/transport.ts';
+import { parseEndpoint } from '../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../lib/core/mesh-ports.ts';
 import {
   formatTargetHost,
   isPrivateTarget,
   parseTargetHost,
   parseTargetPort,
   replaceTargetPort,
-} from '../lib/core/peer-target-address.js';
-import { sh } from '../lib/core/shell.js';
-import type { CommandContext } from './command-interface.js';
+} from '../lib/core/peer-target-address.ts';
+import { sh } from '../lib/core/shell.ts';
+import type { CommandContext } from './command-interface.ts';
 
 export interface JoinInvitation extends Omit<JoinTokenReply, 'port'> {
   /** The `PEER` argument of `weave join`: members' addresses, separated by commas. */

@@ -3,18 +3,18 @@
  * Source: spec/weave-net-2/cli.md 2.
  */
 
-import { RouterClient } from '../lib/api/router-client.js';
-import type { RouterApiTransport } from '../lib/api/transport.js';
-import { escapeTerminalOutput } from '../lib/core/untrusted-text.js';
-import { assertLocalDockerHost } from './assert-local-docker-host.js';
+import { RouterClient } from '../lib/api/router-client.ts';
+import type { RouterApiTransport } from '../lib/api/transport.ts';
+import { escapeTerminalOutput } from '../lib/core/untrusted-text.ts';
+import { assertLocalDockerHost } from './assert-local-docker-host.ts';
 import {
   CliCommandError,
   type CommandContext,
   CommandUsageError,
   EXIT_CODES,
   toFailureOrRethrow,
-} from './command-interface.js';
-import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.js';
+} from './command-interface.ts';
+import { dispatchCommand, type GlobalArgs, withoutGlobalOptions } from './command-line-parser.ts';
 import {
   COMMANDS,
   EVERYDAY_GROUPS,
@@ -22,12 +22,12 @@ import {
   REMOVED_COMMANDS,
   UNSUPPORTED_COMMANDS,
   WEAVE_NET_2_GROUP,
-} from './command-list.js';
-import { COMPLETION_REQUEST, completion, listCompletions } from './completion.js';
-import { formatHelp, formatOverview } from './help.js';
-import type { HostActions } from './host-actions.js';
-import { findOptionValue } from './router-arguments.js';
-import { withProgramPath } from './source-checkout-program-path.js';
+} from './command-list.ts';
+import { COMPLETION_REQUEST, completion, listCompletions } from './completion.ts';
+import { formatHelp, formatOverview } from './help.ts';
+import type { HostActions } from './host-actions.ts';
+import { findOptionValue } from './router-arguments.ts';
+import { withProgramPath } from './source-checkout-program-path.ts';
 
 const ALL_COMMANDS = [...COMMANDS, completion];
 /** The commands in which `-h` takes a hostname, as in Weave Net 2. */

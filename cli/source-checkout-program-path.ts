@@ -1,6 +1,6 @@
 /** Adapts printed advice to a clone of the repository, where `weave` is not on the PATH. */
-import { commandName } from './command-interface.js';
-import { COMMANDS } from './command-list.js';
+import { commandName } from './command-interface.ts';
+import { COMMANDS } from './command-list.ts';
 
 /** The path of the `weave` script, relative to the root of a clone. */
 export const CLONE_PROGRAM_PATH = './weave';

@@ -3,23 +3,23 @@
  * the problems. It shows the same data as the web dashboard.
  */
 
-import { formatLocalRole } from '../lib/api/host-labels.js';
-import type { HostStatusSummary, NetworkOverview } from '../lib/api/network-overview.js';
+import { formatLocalRole } from '../lib/api/host-labels.ts';
+import type { HostStatusSummary, NetworkOverview } from '../lib/api/network-overview.ts';
 import {
   formatHostState,
   formatLatency,
   formatOpenSubnet,
   formatVerdict,
   HOST_STATE_LABELS,
-} from '../lib/api/overview-format.js';
-import { formatPlaces } from '../lib/api/placement-endpoints.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import { formatPublication } from '../lib/api/status-report.js';
-import { compareSeverities } from '../lib/core/problem.js';
-import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
-import { formatProblemLines } from '../lib/health/problem-list.js';
-import { joinLines } from './command-interface.js';
-import { formatTable } from './format-table.js';
+} from '../lib/api/overview-format.ts';
+import { formatPlaces } from '../lib/api/placement-endpoints.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import { formatPublication } from '../lib/api/status-report.ts';
+import { compareSeverities } from '../lib/core/problem.ts';
+import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.ts';
+import { formatProblemLines } from '../lib/health/problem-list.ts';
+import { joinLines } from './command-interface.ts';
+import { formatTable } from './format-table.ts';
 
 /** Maximum number of hosts to list, so that the summary of a healthy network fits in 24 lines. */
 const MAX_HOST_ROWS = 10;

@@ -1,9 +1,9 @@
 /** Warns the user who is about to add hosts if this host's firewall would turn them away. */
-import { FirewallProbeEndpoints } from '../lib/api/probe-endpoints.js';
-import { ApiResponseError } from '../lib/api/transport.js';
-import { formatProblemLines } from '../lib/health/problem-list.js';
-import type { CommandContext } from './command-interface.js';
-import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.js';
+import { FirewallProbeEndpoints } from '../lib/api/probe-endpoints.ts';
+import { ApiResponseError } from '../lib/api/transport.ts';
+import { formatProblemLines } from '../lib/health/problem-list.ts';
+import type { CommandContext } from './command-interface.ts';
+import { buildJoinProbes, diagnoseFirewallDrops } from './doctor/firewall-checks.ts';
 
 /** @param port The port on which the router accepts other hosts. */
 export async function warnIfUnjoinable(

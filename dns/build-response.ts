@@ -8,8 +8,8 @@
  *    header | question | CNAME chain | answer records | authorities | additionals | OPT
  */
 import { type Answer, DNSSEC_OK, encode } from 'dns-packet';
-import { type Random, randomIntBelow } from '../lib/core/random.js';
-import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.js';
+import { type Random, randomIntBelow } from '../lib/core/random.ts';
+import type { DnsZoneAnswer, DnsZoneRecord, LocalDnsZone } from './local-zone.ts';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
@@ -18,7 +18,7 @@ import {
   parseDnsQuery,
   RCODES,
   type Rcode,
-} from './parse-query.js';
+} from './parse-query.ts';
 
 /** Maximum UDP message size, chosen to avoid IP fragmentation (RFC 9715). */
 const UDP_PAYLOAD_BYTES = 1232;

@@ -1,6 +1,6 @@
 /** Collects DNS server metrics: queries by type and response code, and drops. */
 
-import type { DropReasonAt } from '../lib/core/drop-causes.js';
+import type { DropReasonAt } from '../lib/core/drop-causes.ts';
 
 /**
  * Query types that have their own counter. All other types share one counter, so that clients

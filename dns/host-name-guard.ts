@@ -3,10 +3,10 @@
  * lookup, so it covers all record types and channels, and does not depend on whether a record or a
  * certificate arrived first.
  */
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.js';
-import { canonicalizeDomainName } from '../lib/core/domain-name.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { DnsNameEntry } from './name-entry.js';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
+import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { DnsNameEntry } from './name-entry.ts';
 
 /** The lookups of `CertifiedHostNames` (mesh/members/certified-host-names.ts) that DNS needs. */
 export interface HostNameOwners {

@@ -6,13 +6,13 @@
  */
 
 import type { Answer } from 'dns-packet';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.js';
-import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';
-import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../lib/core/ip.js';
-import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.js';
-import type { DnsNameTable } from './name-table.js';
-import { withoutDerivedRecords } from './omit-derived-aaaa-records.js';
-import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.js';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
+import { isSingleLabel, isWithinDomain, ROOT_DOMAIN } from '../lib/core/domain-name.ts';
+import { type Cidr, cidrContains, type Ip, ipFromBytes } from '../lib/core/ip.ts';
+import { compareNameEntriesForDisplay, type DnsNameEntry } from './name-entry.ts';
+import type { DnsNameTable } from './name-table.ts';
+import { withoutDerivedRecords } from './omit-derived-aaaa-records.ts';
+import { DNS_RECORD_TYPES, type DnsRecordType, parseSrv } from './record-data.ts';
 
 /**
  * A resource record in a DNS response. It has the same fields as an `Answer` of the `dns-packet`

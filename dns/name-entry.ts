@@ -3,10 +3,10 @@
  * a version. Entries are immutable, so a newer version replaces the whole object.
  * Source: spec/weave-net-2/weavedns.md 2, 4.3.
  */
-import { parseIpv4 } from '../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { toSafeWord } from '../lib/core/untrusted-text.js';
-import type { DnsRecordData } from './record-data.js';
+import { parseIpv4 } from '../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { toSafeWord } from '../lib/core/untrusted-text.ts';
+import type { DnsRecordData } from './record-data.ts';
 
 /**
  * Maximum version number of an entry. Versions only get this high if a malicious peer inflates

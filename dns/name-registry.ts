@@ -9,12 +9,12 @@
  *    peer lost ── 5 s grace ──────> its entries move from the table to pending
  */
 
-import type { Clock } from '../lib/core/clock.js';
-import { canonicalizeDomainName, isWithinDomain } from '../lib/core/domain-name.js';
-import { RequestError } from '../lib/core/errors.js';
-import type { LogFields } from '../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import type { HostNameGuard } from './host-name-guard.js';
+import type { Clock } from '../lib/core/clock.ts';
+import { canonicalizeDomainName, isWithinDomain } from '../lib/core/domain-name.ts';
+import { RequestError } from '../lib/core/errors.ts';
+import type { LogFields } from '../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
+import type { HostNameGuard } from './host-name-guard.ts';
 import {
   computeNameEntryKey,
   type DnsGossipMessage,
@@ -23,13 +23,13 @@ import {
   isNewerNameEntry,
   MAX_CONTAINER_ID_CHARS,
   MAX_NAME_ENTRY_VERSION,
-} from './name-entry.js';
+} from './name-entry.ts';
 import {
   DnsNameTable,
   MAX_DNS_ENTRIES_PER_PEER,
   TOMBSTONE_LIFETIME_SECONDS,
-} from './name-table.js';
-import type { DnsRecordData } from './record-data.js';
+} from './name-table.ts';
+import type { DnsRecordData } from './record-data.ts';
 
 /** Maximum clock skew. Gossip from a peer with a larger skew is rejected. */
 const MAX_CLOCK_SKEW_S = 900;

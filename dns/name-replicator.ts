@@ -19,21 +19,21 @@ import {
   encodeUtf8,
   fromHex,
   toHex,
-} from '../lib/core/bytes.js';
-import { memoise } from '../lib/core/caches.js';
-import { canonicalizeDomainName } from '../lib/core/domain-name.js';
-import { DecodeError } from '../lib/core/errors.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.js';
+} from '../lib/core/bytes.ts';
+import { memoise } from '../lib/core/caches.ts';
+import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
+import { DecodeError } from '../lib/core/errors.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../mesh/records/signed-record.ts';
 import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
   MAX_NAME_ENTRY_VERSION,
   parseNameEntryStrings,
-} from './name-entry.js';
-import type { DnsNameRegistry } from './name-registry.js';
-import { type DnsRecordData, parseDnsRecordData } from './record-data.js';
+} from './name-entry.ts';
+import type { DnsNameRegistry } from './name-registry.ts';
+import { type DnsRecordData, parseDnsRecordData } from './record-data.ts';
 
 /**
  * Maximum number of DNS names per signed record. Records are kept small because every change

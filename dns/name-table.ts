@@ -5,9 +5,9 @@
  * Source: spec/weave-net-2/weavedns.md 2, 4.3, 5.
  */
 
-import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/domain-name.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { HostNameGuard } from './host-name-guard.js';
+import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/domain-name.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { HostNameGuard } from './host-name-guard.ts';
 import {
   compareNameEntriesInWireOrder,
   computeNameEntryKey,
@@ -15,8 +15,8 @@ import {
   isAddressRecord,
   isLiveNameEntry,
   isNewerNameEntry,
-} from './name-entry.js';
-import { toReverseLookupName } from './record-data.js';
+} from './name-entry.ts';
+import { toReverseLookupName } from './record-data.ts';
 
 /**
  * Maximum entries per peer, including tombstones. A typical host has a few hundred workloads with a

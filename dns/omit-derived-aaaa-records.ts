@@ -5,9 +5,9 @@
  * The records stay in the name table, because IPv6-only clients, reverse lookups and access rules
  * need them.
  */
-import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.js';
-import { ipBytes, parseIp } from '../lib/core/ip.js';
-import type { DnsNameEntry } from './name-entry.js';
+import { EXTERNAL_ADDRESS_ID } from '../lib/core/containers.ts';
+import { ipBytes, parseIp } from '../lib/core/ip.ts';
+import type { DnsNameEntry } from './name-entry.ts';
 
 /**
  * Returns a name's DNS entries without the derived AAAA entries. An AAAA entry counts as derived if

@@ -3,8 +3,8 @@
  * depending on what is wrong. Source: RFC 1035 4.1, RFC 6891, RFC 9619 (one question).
  */
 import { DNSSEC_OK, decode } from 'dns-packet';
-import { canonicalizeDomainName } from '../lib/core/domain-name.js';
-import { type Ip, ipFromBytes } from '../lib/core/ip.js';
+import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
+import { type Ip, ipFromBytes } from '../lib/core/ip.ts';
 
 export const DNS_HEADER_BYTES = 12;
 /** Maximum size of a UDP response to a client that does not use EDNS (RFC 1035). */

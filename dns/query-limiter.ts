@@ -5,7 +5,7 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { TokenBucket } from '../lib/core/rate-limits.js';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
 
 /** Maximum number of clients to track. The client that has been silent longest is evicted. */
 const MAX_SOURCES = 4096;

@@ -7,11 +7,11 @@
  *   SRV    10 60 8080 web.weave.local. priority, weight, port, target (RFC 2782)
  */
 
-import { toHex } from '../lib/core/bytes.js';
-import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.js';
-import { DecodeError } from '../lib/core/errors.js';
-import { ipv6Bytes, parseIp } from '../lib/core/ip.js';
-import { truncateForErrorMessage } from '../lib/core/untrusted-text.js';
+import { toHex } from '../lib/core/bytes.ts';
+import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.ts';
+import { DecodeError } from '../lib/core/errors.ts';
+import { ipv6Bytes, parseIp } from '../lib/core/ip.ts';
+import { truncateForErrorMessage } from '../lib/core/untrusted-text.ts';
 
 export const DNS_RECORD_TYPES = ['A', 'AAAA', 'CNAME', 'SRV'] as const;
 export type DnsRecordType = (typeof DNS_RECORD_TYPES)[number];

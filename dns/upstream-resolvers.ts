@@ -8,7 +8,7 @@
  * answer it. Looping resolvers are not used. Failing and looping resolvers are probed again
  * periodically.
  */
-import type { Random } from '../lib/core/random.js';
+import type { Random } from '../lib/core/random.ts';
 
 /** How long a failed server stays at the end of the query order. */
 const PENALTY_MS = 30_000;

@@ -3,10 +3,10 @@
  * peers directly. Multicast traffic marks a peer as active only if it is a steady stream
  * (outbound/multicast-link-selector.ts). Broadcasts never mark a peer as active.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.js';
-import { isDeliveryProbe } from './packet/delivery-probe.js';
-import type { Frame } from './packet/frame.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.ts';
+import { isDeliveryProbe } from './packet/delivery-probe.ts';
+import type { Frame } from './packet/frame.ts';
 
 export class ActivePeerTracker {
   readonly #onActive: (peer: PeerName) => void;

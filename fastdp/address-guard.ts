@@ -3,11 +3,11 @@
  * address nor receive packets for it.
  * Source: spec/protocol.md 10.2.
  */
-import { type Cidr, getCidrBounds, type Ip, ipFromBytes, isIpv6 } from '../lib/core/ip.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { DropReason } from './drop-reason.js';
-import type { ForwardingTable } from './forwarding-table.js';
-import { readU16, readU32 } from './packet/datagram-layout.js';
+import { type Cidr, getCidrBounds, type Ip, ipFromBytes, isIpv6 } from '../lib/core/ip.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { DropReason } from './drop-reason.ts';
+import type { ForwardingTable } from './forwarding-table.ts';
+import { readU16, readU32 } from './packet/datagram-layout.ts';
 import {
   ETHERTYPE_ARP,
   ETHERTYPE_IPV4,
@@ -17,9 +17,9 @@ import {
   type Frame,
   type FrameBytes,
   FrameKind,
-} from './packet/frame.js';
-import { PublishedPortGuard, type PublishedPortTable } from './published-port-guard.js';
-import { NO_VERDICT, VerdictCache } from './verdict-cache.js';
+} from './packet/frame.ts';
+import { PublishedPortGuard, type PublishedPortTable } from './published-port-guard.ts';
+import { NO_VERDICT, VerdictCache } from './verdict-cache.ts';
 
 /** A worker may use an address only if every group that contains the address lists that worker. */
 export interface AddressGuardTable {

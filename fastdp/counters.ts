@@ -2,10 +2,10 @@
  * Data plane counters, updated by the pipeline stages. The counters are 64-bit floating-point
  * numbers, so they do not wrap around.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { PeerTraffic } from '../lib/core/protocol-status.js';
-import type { LinkTraffic } from '../mesh/overlay-transport.js';
-import { DROP_REASON_NAMES, type DropReason } from './drop-reason.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { PeerTraffic } from '../lib/core/protocol-status.ts';
+import type { LinkTraffic } from '../mesh/overlay-transport.ts';
+import { DROP_REASON_NAMES, type DropReason } from './drop-reason.ts';
 
 /**
  * The first value of a byte counter, which makes V8 store the field as a double. V8 would otherwise

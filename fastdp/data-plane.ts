@@ -11,68 +11,68 @@ import {
   type AeadCiphers,
   MAX_BATCH_DATAGRAMS,
   type Secretbox,
-} from '../lib/core/crypto/datagram-ciphers.js';
-import type { Endpoint } from '../lib/core/ip.js';
-import { type Logger, silentLogger } from '../lib/core/log.js';
-import type { Mac } from '../lib/core/mac.js';
+} from '../lib/core/crypto/datagram-ciphers.ts';
+import type { Endpoint } from '../lib/core/ip.ts';
+import { type Logger, silentLogger } from '../lib/core/log.ts';
+import type { Mac } from '../lib/core/mac.ts';
 import type {
   MulticastMembershipQuery,
   MulticastSnoopingEvent,
-} from '../lib/core/multicast-group.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { DataPlaneStatus } from '../lib/core/protocol-status.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
-import type { SocketAddress } from '../lib/core/socket-address.js';
+} from '../lib/core/multicast-group.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { DataPlaneStatus } from '../lib/core/protocol-status.ts';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
+import type { SocketAddress } from '../lib/core/socket-address.ts';
 import type {
   ForwardingTables,
   LinkTraffic,
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../mesh/overlay-transport.js';
-import { ActivePeerTracker } from './active-peer-tracker.js';
-import { AddressGuard, type AddressGuardTable, type AddressRefusalSink } from './address-guard.js';
-import { DataPlaneCounters } from './counters.js';
-import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-ports.js';
-import { DropReason, errnoToDropReason } from './drop-reason.js';
-import { ForwardingLoopDetector } from './forwarding-loop-detector.js';
-import { ForwardingTable } from './forwarding-table.js';
-import { type GateRefusalSink, type GateState, WorkerGate } from './gate/worker-gate.js';
-import { InboundFrameDispatcher } from './inbound/frame-dispatcher.js';
-import { PieceReassembler } from './inbound/piece-reassembler.js';
-import { InboundPipeline } from './inbound/pipeline.js';
-import { ReceivedDatagram } from './inbound/received-datagram.js';
-import { StreamDatagrams } from './inbound/stream-datagrams.js';
+} from '../mesh/overlay-transport.ts';
+import { ActivePeerTracker } from './active-peer-tracker.ts';
+import { AddressGuard, type AddressGuardTable, type AddressRefusalSink } from './address-guard.ts';
+import { DataPlaneCounters } from './counters.ts';
+import type { DatagramPort, SendFailure, TapPort } from './datagram-and-tap-ports.ts';
+import { DropReason, errnoToDropReason } from './drop-reason.ts';
+import { ForwardingLoopDetector } from './forwarding-loop-detector.ts';
+import { ForwardingTable } from './forwarding-table.ts';
+import { type GateRefusalSink, type GateState, WorkerGate } from './gate/worker-gate.ts';
+import { InboundFrameDispatcher } from './inbound/frame-dispatcher.ts';
+import { PieceReassembler } from './inbound/piece-reassembler.ts';
+import { InboundPipeline } from './inbound/pipeline.ts';
+import { ReceivedDatagram } from './inbound/received-datagram.ts';
+import { StreamDatagrams } from './inbound/stream-datagrams.ts';
 import {
   getDestinationPeerIdFromVni,
   getSourcePeerIdFromVni,
   isRelayedVni,
-} from './kernel/bpf-map-layout.js';
-import type { BpfMacTableMirror } from './kernel/mac-table-mirror.js';
-import { DecryptResult } from './keys/aead-keys.js';
-import type { Pong } from './link/rtt-prober.js';
-import { TCP_SOURCE } from './link/tcp-fallback.js';
-import { LinkSupervisor } from './link-supervisor.js';
+} from './kernel/bpf-map-layout.ts';
+import type { BpfMacTableMirror } from './kernel/mac-table-mirror.ts';
+import { DecryptResult } from './keys/aead-keys.ts';
+import type { Pong } from './link/rtt-prober.ts';
+import { TCP_SOURCE } from './link/tcp-fallback.ts';
+import { LinkSupervisor } from './link-supervisor.ts';
 import {
   type MacLookup,
   MacTable,
   type MacTableObserver,
   type MacTableOptions,
-} from './mac-table.js';
-import { ArpUnicastConverter } from './outbound/arp-unicast-converter.js';
-import { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
-import { EndToEndFrameSealer } from './outbound/end-to-end-frame-sealer.js';
-import { FrameForwarder } from './outbound/frame-forwarder.js';
-import { MulticastLinkSelector } from './outbound/multicast-link-selector.js';
-import { OutboundPipeline } from './outbound/pipeline.js';
-import { Frame, parseFrame } from './packet/frame.js';
-import type { GsoFrame } from './packet/gso-frame.js';
-import type { IcmpErrorSink } from './packet/icmp-errors.js';
-import { buildMembershipQuery } from './packet/igmp-mld.js';
-import { isRunOfPieces } from './packet/pieces.js';
-import type { PublishedPortTable } from './published-port-guard.js';
-import { RelayedPeerKeyStore } from './relayed-peer-key-store.js';
-import type { ObservedMac } from './shared-mac-table-reader.js';
+} from './mac-table.ts';
+import { ArpUnicastConverter } from './outbound/arp-unicast-converter.ts';
+import { OutboundDatagramBuilder } from './outbound/datagram-builder.ts';
+import { EndToEndFrameSealer } from './outbound/end-to-end-frame-sealer.ts';
+import { FrameForwarder } from './outbound/frame-forwarder.ts';
+import { MulticastLinkSelector } from './outbound/multicast-link-selector.ts';
+import { OutboundPipeline } from './outbound/pipeline.ts';
+import { Frame, parseFrame } from './packet/frame.ts';
+import type { GsoFrame } from './packet/gso-frame.ts';
+import type { IcmpErrorSink } from './packet/icmp-errors.ts';
+import { buildMembershipQuery } from './packet/igmp-mld.ts';
+import { isRunOfPieces } from './packet/pieces.ts';
+import type { PublishedPortTable } from './published-port-guard.ts';
+import { RelayedPeerKeyStore } from './relayed-peer-key-store.ts';
+import type { ObservedMac } from './shared-mac-table-reader.ts';
 
 export interface DataPlaneOptions extends MacTableOptions {
   /**

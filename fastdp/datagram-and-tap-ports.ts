@@ -4,9 +4,9 @@
  * arrays. All methods are called on the data plane thread and never block.
  */
 
-import type { Family } from '../lib/core/ip.js';
-import type { UnderlayPath } from '../lib/core/socket-address.js';
-import type { GsoFrame } from './packet/gso-frame.js';
+import type { Family } from '../lib/core/ip.ts';
+import type { UnderlayPath } from '../lib/core/socket-address.ts';
+import type { GsoFrame } from './packet/gso-frame.ts';
 
 /** Describes a failed send. `errno` is a positive Linux error number. */
 export interface SendFailure {

@@ -3,7 +3,7 @@
  * and each reason has its own counter. Metrics and reports use the kebab-case names, which must not
  * change.
  */
-import type { DropReasonAt } from '../lib/core/drop-causes.js';
+import type { DropReasonAt } from '../lib/core/drop-causes.ts';
 
 type CamelCase<Name> = Name extends `${infer Head}-${infer Rest}`
   ? `${Head}${Capitalize<CamelCase<Rest>>}`

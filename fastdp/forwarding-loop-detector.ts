@@ -6,11 +6,11 @@
  * The first router in a loop receives the frame twice, on different links. A workload's
  * retransmission arrives on the same link as the original, so the two cases can be told apart.
  */
-import { ETHERNET_HEADER_BYTES } from '../lib/core/limits.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { DataViewCache } from './packet/checksum.js';
-import { type Frame, FrameKind } from './packet/frame.js';
-import { findTransportProtocol, TCP } from './packet/transport-protocol.js';
+import { ETHERNET_HEADER_BYTES } from '../lib/core/limits.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { DataViewCache } from './packet/checksum.ts';
+import { type Frame, FrameKind } from './packet/frame.ts';
+import { findTransportProtocol, TCP } from './packet/transport-protocol.ts';
 
 /**
  * How long a frame is remembered for loop detection. The window must be longer than the time a

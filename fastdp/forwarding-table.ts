@@ -3,10 +3,10 @@
  * pipeline needs only one lookup per frame.
  * Source: spec/weave-net-2/wire-protocol.md 12.3, 12.4.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.js';
-import type { Link } from './link/link.js';
-import { readU16, readU32, readU48 } from './packet/datagram-layout.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.ts';
+import type { Link } from './link/link.ts';
+import { readU16, readU32, readU48 } from './packet/datagram-layout.ts';
 
 const NO_LINKS: readonly Link[] = [];
 

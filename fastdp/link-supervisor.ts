@@ -2,40 +2,40 @@
  * Owns the data plane's links. It creates and removes them, runs their timers, and performs the
  * actions that their state machines queue. Workload frames do not pass through this module.
  */
-import { ByteWriter } from '../lib/core/bytes.js';
-import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
-import { errorText, WeaveError } from '../lib/core/errors.js';
-import { type Endpoint, ipFamily, parseIp } from '../lib/core/ip.js';
-import type { Logger } from '../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import type { LinkStatus } from '../lib/core/protocol-status.js';
-import { SocketAddress } from '../lib/core/socket-address.js';
+import { ByteWriter } from '../lib/core/bytes.ts';
+import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.ts';
+import { errorText, WeaveError } from '../lib/core/errors.ts';
+import { type Endpoint, ipFamily, parseIp } from '../lib/core/ip.ts';
+import type { Logger } from '../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
+import type { LinkStatus } from '../lib/core/protocol-status.ts';
+import { SocketAddress } from '../lib/core/socket-address.ts';
 import type {
   LinkTraffic,
   TransportConnectionParams,
   TransportEvent,
-} from '../mesh/overlay-transport.js';
-import type { DataPlaneCounters } from './counters.js';
-import type { DatagramPort } from './datagram-and-tap-ports.js';
-import type { ForwardingTable } from './forwarding-table.js';
-import { ECN_PROBE_TOKEN } from './link/ecn-validator.js';
-import { GsoFallback } from './link/gso-fallback.js';
-import { Link } from './link/link.js';
-import type { LinkAction } from './link/link-lifecycle.js';
-import { LinkQualityMonitor } from './link/quality-monitor.js';
+} from '../mesh/overlay-transport.ts';
+import type { DataPlaneCounters } from './counters.ts';
+import type { DatagramPort } from './datagram-and-tap-ports.ts';
+import type { ForwardingTable } from './forwarding-table.ts';
+import { ECN_PROBE_TOKEN } from './link/ecn-validator.ts';
+import { GsoFallback } from './link/gso-fallback.ts';
+import { Link } from './link/link.ts';
+import type { LinkAction } from './link/link-lifecycle.ts';
+import { LinkQualityMonitor } from './link/quality-monitor.ts';
 import {
   LinkControlMessageType,
   PEER_LIVENESS_CHECK_INTERVAL_MS,
-} from './link/reachability-monitor.js';
+} from './link/reachability-monitor.ts';
 import {
   IDLE_PROBE_INTERVAL_MS,
   MAX_PROBE_INTERVAL_MS,
   type Pong,
   PROBE_INTERVAL_MS,
   PROBE_INTERVAL_PER_LINK_MS,
-} from './link/rtt-prober.js';
-import type { OutboundDatagramBuilder } from './outbound/datagram-builder.js';
-import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.js';
+} from './link/rtt-prober.ts';
+import type { OutboundDatagramBuilder } from './outbound/datagram-builder.ts';
+import { FRAGMENTATION_PROBE_MARKER, readU16 } from './packet/datagram-layout.ts';
 
 const KEY_EXHAUSTED_REASON =
   'the encryption key reached its usage limit and the peer did not complete a rekey';

@@ -10,10 +10,10 @@
  * Learning is also rate-limited per peer, which limits the cost of a MAC flooding attack. Frames
  * from addresses that were not learnt are still forwarded.
  */
-import type { Mac } from '../lib/core/mac.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { FlappingMac, MacTableEntryStatus } from '../lib/core/protocol-status.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
+import type { Mac } from '../lib/core/mac.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { FlappingMac, MacTableEntryStatus } from '../lib/core/protocol-status.ts';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
 
 export interface MacTableOptions {
   readonly localPeer: PeerName;

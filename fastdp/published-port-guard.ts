@@ -6,11 +6,11 @@
  * Every host checks the ports of every target. Otherwise it could route a refused packet onwards,
  * and the target would credit that packet to it.
  */
-import { getOrInsert } from '../lib/core/caches.js';
-import { type Cidr, type Family, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { readU16, readU32 } from './packet/datagram-layout.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from './packet/frame.js';
+import { getOrInsert } from '../lib/core/caches.ts';
+import { type Cidr, type Family, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { readU16, readU32 } from './packet/datagram-layout.ts';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from './packet/frame.ts';
 
 interface PublishedPort {
   /** The IP protocol number. */

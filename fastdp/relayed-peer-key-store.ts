@@ -4,14 +4,14 @@
  * every three minutes while there is traffic. A peer's keys are wiped after five minutes without
  * traffic.
  */
-import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
-import type { PairKey } from '../mesh/overlay-transport.js';
-import type { DataPlaneCounters } from './counters.js';
-import { DropReason } from './drop-reason.js';
-import { PairKeyring } from './keys/peer-pair-keyring.js';
-import type { FrameBytes } from './packet/frame.js';
+import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
+import type { PairKey } from '../mesh/overlay-transport.ts';
+import type { DataPlaneCounters } from './counters.ts';
+import { DropReason } from './drop-reason.ts';
+import { PairKeyring } from './keys/peer-pair-keyring.ts';
+import type { FrameBytes } from './packet/frame.ts';
 
 /** Maximum number of peers with end-to-end keys. The least recently used peer is evicted. */
 const MAX_PAIRS = 1024;

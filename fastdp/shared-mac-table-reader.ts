@@ -2,9 +2,9 @@
  * MAC table access for a lane. The primary thread owns the table. A lane reads a shared copy of the
  * table, and tells the primary thread which source addresses it has seen.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
-import type { MacLookup } from './mac-table.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
+import type { MacLookup } from './mac-table.ts';
 
 /** Read-only access to the primary data plane's MAC table. */
 export type ReadonlyMacTable = Pick<MacLookup, 'changeCount' | 'lookup'>;

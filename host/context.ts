@@ -1,14 +1,14 @@
 /** The services that the host network and the mesh add to the router's context. */
 
-import type { BaseContext } from '../lib/api/router-context.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { MeshRunner } from '../mesh/io/mesh-runner.js';
-import type { NameLookup } from '../mesh/io/resolve-target.js';
-import type { PolicyAuthority } from '../mesh/members/enforced-policies.js';
-import type { NetworkMembership } from '../mesh/members/network-membership.js';
-import type { Mesh } from '../mesh/mesh.js';
-import type { HostNetwork } from './host-network.js';
-import type { HostDeps } from './linux/host-deps.js';
+import type { BaseContext } from '../lib/api/router-context.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { MeshRunner } from '../mesh/io/mesh-runner.ts';
+import type { NameLookup } from '../mesh/io/resolve-target.ts';
+import type { PolicyAuthority } from '../mesh/members/enforced-policies.ts';
+import type { NetworkMembership } from '../mesh/members/network-membership.ts';
+import type { Mesh } from '../mesh/mesh.ts';
+import type { HostNetwork } from './host-network.ts';
+import type { HostDeps } from './linux/host-deps.ts';
 
 export interface HostContext<Config = unknown, State = unknown> extends BaseContext<Config, State> {
   /** This host's peer name, which is also the MAC address of a newly created bridge. */

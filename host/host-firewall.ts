@@ -6,28 +6,28 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { NFT_TABLE } from '../lib/api/host-resource-names.js';
-import { formatUniqueSubnets } from '../lib/core/cidr-validation.js';
-import { errorCode, errorText, isResourceExhaustion } from '../lib/core/errors.js';
-import { cidrContains, isIpv6, parseCidr } from '../lib/core/ip.js';
-import type { Problem } from '../lib/core/problem.js';
-import { LISTENER_FAILED } from '../lib/core/problems.js';
-import { RULES_NOT_ENFORCED } from '../lib/health/problems.js';
-import { Conntrack } from '../lib/sys/netlink/conntrack.js';
-import type { Bridge } from './bridge/bridge.js';
-import { buildBridgeTable } from './firewall/bridge-rules.js';
-import { listRedirectedAddresses } from './firewall/dns-redirect-rules.js';
-import { buildHostGuardRules } from './firewall/host-guard-rules.js';
-import { buildHostTable } from './firewall/host-ruleset.js';
-import { TABLES } from './firewall/layout.js';
+import { NFT_TABLE } from '../lib/api/host-resource-names.ts';
+import { formatUniqueSubnets } from '../lib/core/cidr-validation.ts';
+import { errorCode, errorText, isResourceExhaustion } from '../lib/core/errors.ts';
+import { cidrContains, isIpv6, parseCidr } from '../lib/core/ip.ts';
+import type { Problem } from '../lib/core/problem.ts';
+import { LISTENER_FAILED } from '../lib/core/problems.ts';
+import { RULES_NOT_ENFORCED } from '../lib/health/problems.ts';
+import { Conntrack } from '../lib/sys/netlink/conntrack.ts';
+import type { Bridge } from './bridge/bridge.ts';
+import { buildBridgeTable } from './firewall/bridge-rules.ts';
+import { listRedirectedAddresses } from './firewall/dns-redirect-rules.ts';
+import { buildHostGuardRules } from './firewall/host-guard-rules.ts';
+import { buildHostTable } from './firewall/host-ruleset.ts';
+import { TABLES } from './firewall/layout.ts';
 import {
   listContainerBridges,
   listLanBridges,
   listUnattachedPorts,
-} from './firewall/link-roles.js';
-import type { ManagedNftTables, NftTableManager } from './firewall/nft-table-manager.js';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from './firewall/nft-table-spec.js';
-import { buildArpTable } from './firewall/port-input-rules.js';
+} from './firewall/link-roles.ts';
+import type { ManagedNftTables, NftTableManager } from './firewall/nft-table-manager.ts';
+import { NFT_TABLE_RENDERER, type NftTableSpec } from './firewall/nft-table-spec.ts';
+import { buildArpTable } from './firewall/port-input-rules.ts';
 import {
   type DnsRedirect,
   DOCKER_BRIDGES,
@@ -36,14 +36,14 @@ import {
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
   type RoutedLanSubnets,
-} from './firewall/ruleset-input.js';
-import { ThirdPartyChainManager } from './firewall/third-party-chain-manager.js';
-import type { HostNetworkContext } from './linux/host-deps.js';
-import { VXLAN_DEVICE_NAME } from './linux/interface-names.js';
-import type { LinkState } from './linux/link-state.js';
-import type { ExposedAddressManager } from './routes/exposed-address-manager.js';
-import type { HostRouteManager } from './routes/host-route-manager.js';
-import type { NodeRouteManager } from './routes/node-route-manager.js';
+} from './firewall/ruleset-input.ts';
+import { ThirdPartyChainManager } from './firewall/third-party-chain-manager.ts';
+import type { HostNetworkContext } from './linux/host-deps.ts';
+import { VXLAN_DEVICE_NAME } from './linux/interface-names.ts';
+import type { LinkState } from './linux/link-state.ts';
+import type { ExposedAddressManager } from './routes/exposed-address-manager.ts';
+import type { HostRouteManager } from './routes/host-route-manager.ts';
+import type { NodeRouteManager } from './routes/node-route-manager.ts';
 
 /**
  * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their

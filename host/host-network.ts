@@ -7,51 +7,51 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.js';
-import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.js';
-import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.js';
-import { deferFirewallError } from '../lib/core/io/commit-barrier.js';
-import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.js';
-import { IPV6_MIN_MTU } from '../lib/core/limits.js';
-import { type Mac, parseMac } from '../lib/core/mac.js';
-import { chooseAdvice } from '../lib/core/pod-advice.js';
-import { type Fix, fixByRunning, type Problem } from '../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../lib/core/problems.js';
-import { formatSetMtuCommand } from '../lib/health/problem-list.js';
-import { BootProtector } from './boot/boot-protector.js';
-import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
-import { Bridge, type KernelPort } from './bridge/bridge.js';
-import { BridgeNetfilter } from './bridge/bridge-netfilter.js';
-import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.js';
-import { ExternalPortRestorer } from './bridge/external-port-restorer.js';
-import { MulticastSnooping } from './bridge/multicast-snooping.js';
-import { PortAliasRestorer } from './bridge/port-alias-restorer.js';
-import { NftTableManager } from './firewall/nft-table-manager.js';
-import { PortSecurity } from './firewall/port-security.js';
-import type { BridgeSnapshot } from './firewall/port-security-rules.js';
-import { probeFirewall } from './firewall/probe-firewall.js';
+import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.ts';
+import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.ts';
+import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.ts';
+import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
+import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.ts';
+import { IPV6_MIN_MTU } from '../lib/core/limits.ts';
+import { type Mac, parseMac } from '../lib/core/mac.ts';
+import { chooseAdvice } from '../lib/core/pod-advice.ts';
+import { type Fix, fixByRunning, type Problem } from '../lib/core/problem.ts';
+import { PROTECTION_FAILED } from '../lib/core/problems.ts';
+import { formatSetMtuCommand } from '../lib/health/problem-list.ts';
+import { BootProtector } from './boot/boot-protector.ts';
+import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.ts';
+import { Bridge, type KernelPort } from './bridge/bridge.ts';
+import { BridgeNetfilter } from './bridge/bridge-netfilter.ts';
+import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.ts';
+import { ExternalPortRestorer } from './bridge/external-port-restorer.ts';
+import { MulticastSnooping } from './bridge/multicast-snooping.ts';
+import { PortAliasRestorer } from './bridge/port-alias-restorer.ts';
+import { NftTableManager } from './firewall/nft-table-manager.ts';
+import { PortSecurity } from './firewall/port-security.ts';
+import type { BridgeSnapshot } from './firewall/port-security-rules.ts';
+import { probeFirewall } from './firewall/probe-firewall.ts';
 import {
   type DnsRedirect,
   listServedNetworks,
   type RoutedLanSubnets,
-} from './firewall/ruleset-input.js';
-import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.js';
-import { HostFirewall } from './host-firewall.js';
-import { JobQueue } from './job-queue.js';
-import type { HostNetworkContext } from './linux/host-deps.js';
-import { isVmBridgePort, isWeaveBridgePort, leadsToWorkload } from './linux/interface-names.js';
-import { KernelTableMonitor } from './linux/kernel-table-monitor.js';
-import type { AttachedWorkload, LinkState } from './linux/link-state.js';
-import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.js';
-import { Reconciler } from './reconciler/reconciler.js';
-import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.js';
+} from './firewall/ruleset-input.ts';
+import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.ts';
+import { HostFirewall } from './host-firewall.ts';
+import { JobQueue } from './job-queue.ts';
+import type { HostNetworkContext } from './linux/host-deps.ts';
+import { isVmBridgePort, isWeaveBridgePort, leadsToWorkload } from './linux/interface-names.ts';
+import { KernelTableMonitor } from './linux/kernel-table-monitor.ts';
+import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
+import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.ts';
+import { Reconciler } from './reconciler/reconciler.ts';
+import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.ts';
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
-} from './routes/exposed-address-manager.js';
-import { HostRouteManager, Ipv6ForwardingChecker } from './routes/host-route-manager.js';
-import { NodeRouteManager, type NodeRoutingPlan } from './routes/node-route-manager.js';
+} from './routes/exposed-address-manager.ts';
+import { HostRouteManager, Ipv6ForwardingChecker } from './routes/host-route-manager.ts';
+import { NodeRouteManager, type NodeRoutingPlan } from './routes/node-route-manager.ts';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;

@@ -1,8 +1,8 @@
 /** The HTTP route that tests packets against the firewall, for `weave doctor` and `weave trace`. */
 import * as z from 'zod';
-import { FirewallProbeEndpoints, MAX_PROBE_PACKETS } from '../lib/api/probe-endpoints.js';
-import { createPostRoute, type Route } from '../lib/core/http/io/route-helpers.js';
-import type { HostNetwork } from './host-network.js';
+import { FirewallProbeEndpoints, MAX_PROBE_PACKETS } from '../lib/api/probe-endpoints.ts';
+import { createPostRoute, type Route } from '../lib/core/http/io/route-helpers.ts';
+import type { HostNetwork } from './host-network.ts';
 
 const ipText = z.union([z.ipv4(), z.ipv6()], 'expected an IP address');
 const portNumber = z

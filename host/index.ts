@@ -3,40 +3,40 @@
  * host's overlay addresses.
  */
 
-import type { BaseContext } from '../lib/api/router-context.js';
-import type { RouterStatusReport } from '../lib/api/status-report.js';
-import type { ContainerEngines } from '../lib/core/containers.js';
-import type { Mac } from '../lib/core/mac.js';
-import type { ReportMetrics } from '../lib/core/metrics.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { readBridgeMac } from './bridge/bridge.js';
-import type { HostContext } from './context.js';
-import { ALL_TABLES } from './firewall/layout.js';
-import { installStoppedGuard, removeStoppedGuard } from './firewall/stopped-guard.js';
-import { findUnknownTables } from './firewall/unknown-tables.js';
-import { HostNetwork } from './host-network.js';
-import { createFirewallProbeRoutes } from './http-routes.js';
-import { createHostDeps } from './linux/host-deps.js';
-import type { HostConfig } from './options.js';
-import type { StoredHostState } from './state.js';
+import type { BaseContext } from '../lib/api/router-context.ts';
+import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import type { ContainerEngines } from '../lib/core/containers.ts';
+import type { Mac } from '../lib/core/mac.ts';
+import type { ReportMetrics } from '../lib/core/metrics.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { readBridgeMac } from './bridge/bridge.ts';
+import type { HostContext } from './context.ts';
+import { ALL_TABLES } from './firewall/layout.ts';
+import { installStoppedGuard, removeStoppedGuard } from './firewall/stopped-guard.ts';
+import { findUnknownTables } from './firewall/unknown-tables.ts';
+import { HostNetwork } from './host-network.ts';
+import { createFirewallProbeRoutes } from './http-routes.ts';
+import { createHostDeps } from './linux/host-deps.ts';
+import type { HostConfig } from './options.ts';
+import type { StoredHostState } from './state.ts';
 
-export { loadBootRules } from './boot/load-boot-rules.js';
-export { readBridgeMac } from './bridge/bridge.js';
-export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/port-security-rules.js';
-export { createHostDeps } from './linux/host-deps.js';
+export { loadBootRules } from './boot/load-boot-rules.ts';
+export { readBridgeMac } from './bridge/bridge.ts';
+export { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from './firewall/port-security-rules.ts';
+export { createHostDeps } from './linux/host-deps.ts';
 export {
   DEFAULT_TAP_NAME,
   isWorkloadInterface,
   VXLAN_DEVICE_NAME,
-} from './linux/interface-names.js';
-export { readLink } from './linux/ip-configurator.js';
+} from './linux/interface-names.ts';
+export { readLink } from './linux/ip-configurator.ts';
 export {
   describeLeftoverResources,
   listRemovableHostResources,
   removeLeftoverResources,
   removeStaleTables,
-} from './removable-resources.js';
-export { StateLock } from './state-lock.js';
+} from './removable-resources.ts';
+export { StateLock } from './state-lock.ts';
 
 /** The sweep only guards against a missing event, and it computes every plan. */
 const SWEEP_INTERVAL_MS = 300_000;

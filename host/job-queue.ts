@@ -2,7 +2,7 @@
  * A bounded FIFO queue that runs one job at a time. It yields to the event loop between jobs,
  * because a job can block in the kernel for several milliseconds.
  */
-import { RequestError } from '../lib/core/errors.js';
+import { RequestError } from '../lib/core/errors.ts';
 
 export class JobQueue {
   readonly #maxJobs: number;

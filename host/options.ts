@@ -3,9 +3,9 @@
  * are split into several tables because `--help` lists them under different headings.
  */
 
-import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
-import { DEFAULT_MTU, MAX_NFT_COMMENT_CHARS } from '../lib/core/limits.js';
-import type { ListenAddress } from '../lib/core/listen-address.js';
+import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.ts';
+import { DEFAULT_MTU, MAX_NFT_COMMENT_CHARS } from '../lib/core/limits.ts';
+import type { ListenAddress } from '../lib/core/listen-address.ts';
 import {
   commaSeparatedListSchema,
   createOptionSchema,
@@ -16,7 +16,7 @@ import {
   type ParsedOptions,
   parseSourceNetwork,
   valueOption,
-} from '../lib/core/option-spec.js';
+} from '../lib/core/option-spec.ts';
 
 /**
  * The parser for `--weave-bridge`, which accepts only the default bridge name. The option exists

@@ -1,5 +1,5 @@
 /** The kinds of problems with this host's bridge, firewall, routes and kernel. */
-import { defineWarning } from '../lib/core/problem.js';
+import { defineWarning } from '../lib/core/problem.ts';
 
 export const BRIDGE_MISCONFIGURED = defineWarning('bridge-misconfigured', {
   meaning:

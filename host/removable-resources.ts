@@ -22,46 +22,46 @@ import {
   LEGACY_CNI_CONFIG_FILE,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../lib/api/host-resource-names.js';
-import type { BaseContext } from '../lib/api/router-context.js';
-import { errorCode, errorText, WeaveError } from '../lib/core/errors.js';
+} from '../lib/api/host-resource-names.ts';
+import type { BaseContext } from '../lib/api/router-context.ts';
+import { errorCode, errorText, WeaveError } from '../lib/core/errors.ts';
 import {
   HOSTS_FILE,
   listManagedHostsLines,
   replaceManagedHostsLines,
-} from '../lib/core/etc-hosts/host-entries.js';
-import { editFile, readRegularFileOrNull } from '../lib/core/io/edit-file.js';
+} from '../lib/core/etc-hosts/host-entries.ts';
+import { editFile, readRegularFileOrNull } from '../lib/core/io/edit-file.ts';
 import {
   findHostRootForNetns,
   listManagedResolvConfs,
   removeNetnsResolvConf,
   resolveHostPath,
-} from '../lib/core/io/netns-resolv-conf.js';
-import { readLinkOrNull } from '../lib/core/io/tolerant-read.js';
-import type { NftChainInfo } from '../lib/core/nftables-types.js';
-import { BOOT_TABLE } from './boot/boot-rules.js';
-import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.js';
-import { planNeighbourTableLimitRestore } from './bridge/sysctls.js';
+} from '../lib/core/io/netns-resolv-conf.ts';
+import { readLinkOrNull } from '../lib/core/io/tolerant-read.ts';
+import type { NftChainInfo } from '../lib/core/nftables-types.ts';
+import { BOOT_TABLE } from './boot/boot-rules.ts';
+import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.ts';
+import { planNeighbourTableLimitRestore } from './bridge/sysctls.ts';
 import {
   forceForwardingKey,
   formatIpv6ForwardingMarker,
   hasGlobalSwitchMarker,
   listMarkedIndexes,
-} from './firewall/forwarding-rules.js';
-import { ALL_TABLES } from './firewall/layout.js';
-import { renderDeleteTablesScript } from './firewall/nft-table-spec.js';
-import { listStoppedGuardLinks, removeStoppedGuard } from './firewall/stopped-guard.js';
-import { removeAcceptChain } from './firewall/third-party-chain-manager.js';
-import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.js';
-import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.js';
-import type { HostDeps } from './linux/host-deps.js';
+} from './firewall/forwarding-rules.ts';
+import { ALL_TABLES } from './firewall/layout.ts';
+import { renderDeleteTablesScript } from './firewall/nft-table-spec.ts';
+import { listStoppedGuardLinks, removeStoppedGuard } from './firewall/stopped-guard.ts';
+import { removeAcceptChain } from './firewall/third-party-chain-manager.ts';
+import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.ts';
+import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.ts';
+import type { HostDeps } from './linux/host-deps.ts';
 import {
   isWorkloadBridgePort,
   OVERLAY_INTERFACE_GROUP,
   WORKLOAD_INTERFACE_GROUP,
-} from './linux/interface-names.js';
-import type { LinkState } from './linux/link-state.js';
-import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.js';
+} from './linux/interface-names.ts';
+import type { LinkState } from './linux/link-state.ts';
+import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.ts';
 
 export interface RemovableHostResource {
   /** A human-readable name for this kind of resource. */

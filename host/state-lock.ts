@@ -7,10 +7,10 @@
 import { closeSync, constants, existsSync, mkdirSync, openSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateFileName } from '../lib/api/host-resource-names.js';
-import type { Clock } from '../lib/core/clock.js';
-import { errorCode, errorText, WeaveError } from '../lib/core/errors.js';
-import { tryLock } from '../lib/sys/file-lock.js';
+import { StateFileName } from '../lib/api/host-resource-names.ts';
+import type { Clock } from '../lib/core/clock.ts';
+import { errorCode, errorText, WeaveError } from '../lib/core/errors.ts';
+import { tryLock } from '../lib/sys/file-lock.ts';
 
 /**
  * The interval between attempts to acquire the lock. It is short because the overlay is down while

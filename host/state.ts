@@ -1,8 +1,8 @@
 /** The host network's section of `state.json`. */
 
 import * as z from 'zod';
-import { parseCidr } from '../lib/core/ip.js';
-import type { StoredState } from '../lib/core/stored-state.js';
+import { parseCidr } from '../lib/core/ip.ts';
+import type { StoredState } from '../lib/core/stored-state.ts';
 
 export const hostStateSchema = z.object({
   /**

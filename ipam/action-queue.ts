@@ -2,16 +2,16 @@
  * Queues the allocator's output actions. A pending `persist` action is always returned first,
  * because replies and messages depend on the state being stored.
  */
-import type { LogFields } from '../lib/core/log.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { GossipData } from '../mesh/gossip-channel.js';
+import type { LogFields } from '../lib/core/log.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { GossipData } from '../mesh/gossip-channel.ts';
 import type {
   AddressInPeerRangeStatus,
   IpamAction,
   IpamRequestId,
   IpamResult,
   IpamStateDelta,
-} from './allocator-types.js';
+} from './allocator-types.ts';
 
 export class IpamActionQueue {
   /**

@@ -12,8 +12,8 @@
  *    unverified The ring names this peer as an owner, but its disk was lost or its ranges may have
  *               been taken over. Lasts until an outside authority has verified them.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { AllocationPauseReason } from './allocator-types.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { AllocationPauseReason } from './allocator-types.ts';
 
 export interface AllocationPauseInputs {
   /** Whether another host may have the same peer name. */

@@ -9,14 +9,14 @@
  * Source: spec/weave-net-2/ipam.md 7, 8, 10 to 13, 16.
  */
 
-import type { LogFields } from '../lib/core/log.js';
-import type { Mac } from '../lib/core/mac.js';
-import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
-import type { Random } from '../lib/core/random.js';
-import type { GossipData } from '../mesh/gossip-channel.js';
-import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.js';
+import type { LogFields } from '../lib/core/log.ts';
+import type { Mac } from '../lib/core/mac.ts';
+import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { RangeOwnerStatus } from '../lib/core/protocol-status.ts';
+import type { Random } from '../lib/core/random.ts';
+import type { GossipData } from '../mesh/gossip-channel.ts';
+import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.ts';
 
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */
 export const IPAM_CHANNEL = 'IPallocation';

@@ -10,17 +10,17 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { RequestError } from '../lib/core/errors.js';
-import { formatMac } from '../lib/core/mac.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { Problem } from '../lib/core/problem.js';
-import type { DigestSyncState, GossipChannel, GossipData } from '../mesh/gossip-channel.js';
-import { IpamActionQueue } from './action-queue.js';
-import { AddressConflictCheck } from './address-conflict-check.js';
-import { AllocationState } from './allocation/allocation-state.js';
-import { PendingAddressRequests } from './allocation/pending-requests.js';
-import { AllocationPauseTracker } from './allocation-pause-tracker.js';
+import { RequestError } from '../lib/core/errors.ts';
+import { formatMac } from '../lib/core/mac.ts';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Problem } from '../lib/core/problem.ts';
+import type { DigestSyncState, GossipChannel, GossipData } from '../mesh/gossip-channel.ts';
+import { IpamActionQueue } from './action-queue.ts';
+import { AddressConflictCheck } from './address-conflict-check.ts';
+import { AllocationState } from './allocation/allocation-state.ts';
+import { PendingAddressRequests } from './allocation/pending-requests.ts';
+import { AllocationPauseTracker } from './allocation-pause-tracker.ts';
 import {
   type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
@@ -41,7 +41,7 @@ import {
   type RangeVerdict,
   type SnapshotRestoreOutcome,
   type UnmanagedAddressStatus,
-} from './allocator-types.js';
+} from './allocator-types.ts';
 import {
   buildIpamStatus,
   buildLocalConflictStatus,
@@ -49,34 +49,34 @@ import {
   describeAddressConflict,
   type IpamStatusInputs,
   listLocalAddressesInPeerRanges,
-} from './build-ipam-status.js';
-import { explainIpamProblems, listSubnetsOfAbsentOwners } from './explain-problems.js';
-import { RingConflictReporter } from './peers/conflict-reporter.js';
-import { InitialRingConsensus } from './peers/initial-ring-consensus.js';
-import { LocalRanges } from './peers/local-ranges.js';
-import { MAX_RING_ENTRIES } from './peers/message-codec.js';
-import { IpamMessageSender } from './peers/message-sender.js';
-import { IpamSignatures } from './peers/message-signatures.js';
-import { IpamPeerTable } from './peers/peer-table.js';
-import { ClaimTable } from './peers/range-claim-table.js';
-import { RangeHandshakeManager } from './peers/range-handshake.js';
-import { isRingAgreed } from './peers/ring-preference.js';
-import { PeerDepartureHandler } from './removal/departure-handler.js';
-import { IpamGossipUpdate, RingGossip } from './ring-gossip.js';
+} from './build-ipam-status.ts';
+import { explainIpamProblems, listSubnetsOfAbsentOwners } from './explain-problems.ts';
+import { RingConflictReporter } from './peers/conflict-reporter.ts';
+import { InitialRingConsensus } from './peers/initial-ring-consensus.ts';
+import { LocalRanges } from './peers/local-ranges.ts';
+import { MAX_RING_ENTRIES } from './peers/message-codec.ts';
+import { IpamMessageSender } from './peers/message-sender.ts';
+import { IpamSignatures } from './peers/message-signatures.ts';
+import { IpamPeerTable } from './peers/peer-table.ts';
+import { ClaimTable } from './peers/range-claim-table.ts';
+import { RangeHandshakeManager } from './peers/range-handshake.ts';
+import { isRingAgreed } from './peers/ring-preference.ts';
+import { PeerDepartureHandler } from './removal/departure-handler.ts';
+import { IpamGossipUpdate, RingGossip } from './ring-gossip.ts';
 import {
   type IpamSnapshotInputs,
   restoreIpamSnapshot,
   snapshotWithoutAllocations,
   takeIpamSnapshot,
-} from './snapshot.js';
+} from './snapshot.ts';
 import {
   type AddressRange,
   cidrToHostRange,
   cidrToRange,
   rangeContains,
-} from './space/address-range.js';
-import { UnmanagedAddresses } from './space/unmanaged-addresses.js';
-import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.js';
+} from './space/address-range.ts';
+import { UnmanagedAddresses } from './space/unmanaged-addresses.ts';
+import { DEFAULT_IPAM_TUNING, IPAM_TICK_INTERVAL_MS, type IpamTuning } from './tuning.ts';
 
 /** The allocator's public members, for which tests can substitute a fake. */
 export type IpamStateMachine = Omit<Allocator, keyof GossipChannel> & GossipChannel;

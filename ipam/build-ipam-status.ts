@@ -3,14 +3,14 @@
  * spec/weave-net-2/http-api.md 7, 8.
  */
 
-import { formatMac } from '../lib/core/mac.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
-import type { RangeOwnerStatus } from '../lib/core/protocol-status.js';
-import { escapeUnprintable } from '../lib/core/untrusted-text.js';
-import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingAddressRequests } from './allocation/pending-requests.js';
-import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
+import { formatMac } from '../lib/core/mac.ts';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.ts';
+import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
+import type { RangeOwnerStatus } from '../lib/core/protocol-status.ts';
+import { escapeUnprintable } from '../lib/core/untrusted-text.ts';
+import type { AllocationState } from './allocation/allocation-state.ts';
+import type { PendingAddressRequests } from './allocation/pending-requests.ts';
+import type { AllocationPauseTracker } from './allocation-pause-tracker.ts';
 import {
   type AddressInPeerRangeStatus,
   type DuplicateAddressStatus,
@@ -19,18 +19,18 @@ import {
   type LocalConflictStatus,
   type UnmanagedAddressStatus,
   VM_OWNER_ID_PREFIX,
-} from './allocator-types.js';
-import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
-import type { IpamPeerTable } from './peers/peer-table.js';
-import type { RangeHandshakeManager } from './peers/range-handshake.js';
+} from './allocator-types.ts';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.ts';
+import type { IpamPeerTable } from './peers/peer-table.ts';
+import type { RangeHandshakeManager } from './peers/range-handshake.ts';
 import {
   cidrSize,
   cidrToHostRange,
   cidrToRange,
   intersectRanges,
   rangeSize,
-} from './space/address-range.js';
-import type { UnmanagedAddresses } from './space/unmanaged-addresses.js';
+} from './space/address-range.ts';
+import type { UnmanagedAddresses } from './space/unmanaged-addresses.ts';
 
 export interface IpamStatusInputs {
   readonly options: IpamOptions;

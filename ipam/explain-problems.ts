@@ -1,26 +1,26 @@
 /** Lists every IPAM problem and blocked request, with its cause and a suggested fix. */
 
-import { formatDuration } from '../lib/core/duration.js';
-import { formatMac } from '../lib/core/mac.js';
+import { formatDuration } from '../lib/core/duration.ts';
+import { formatMac } from '../lib/core/mac.ts';
 import {
   formatIpv4,
   formatIpv4Cidr,
   type Ipv4,
   type NumericIpv4Cidr,
-} from '../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
-import { chooseAdvice, orDeleteNode, orWipeNode } from '../lib/core/pod-advice.js';
-import { formatProblem, type Problem } from '../lib/core/problem.js';
-import { sh } from '../lib/core/shell.js';
-import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.js';
-import { listSpareSubnets } from './allocation/blocks.js';
-import type { IpamStatus } from './allocator-types.js';
-import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.js';
+} from '../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
+import { chooseAdvice, orDeleteNode, orWipeNode } from '../lib/core/pod-advice.ts';
+import { formatProblem, type Problem } from '../lib/core/problem.ts';
+import { sh } from '../lib/core/shell.ts';
+import { escapeUnprintable, joinLabels } from '../lib/core/untrusted-text.ts';
+import { listSpareSubnets } from './allocation/blocks.ts';
+import type { IpamStatus } from './allocator-types.ts';
+import { countFreeSpace, type IpamStatusInputs } from './build-ipam-status.ts';
 import {
   findReasonNotToSuggestRemoval,
   findReasonToRefusePeerRemoval,
   MIN_DOWNTIME_BEFORE_REMOVAL_MS,
-} from './peers/rmpeer-check.js';
+} from './peers/rmpeer-check.ts';
 import {
   ADDRESS_CONFLICT,
   ALLOCATION_DELAYED,
@@ -31,8 +31,8 @@ import {
   OWNER_GONE,
   RANGES_DIFFER,
   RING_FULL,
-} from './problems.js';
-import { formatRangeAsCidr } from './space/address-range.js';
+} from './problems.ts';
+import { formatRangeAsCidr } from './space/address-range.ts';
 
 /** Maximum number of problems of each kind that `weave ipam check` lists. */
 const MAX_PER_CATEGORY = 20;

@@ -2,8 +2,8 @@
  * The kinds of problems of the allocator. No advice here has a command, because only an operator
  * can know that a host is gone, or which workload or host should give up its addresses.
  */
-import { orDeleteNode, orWipeNode } from '../lib/core/pod-advice.js';
-import { defineFault, defineWarning } from '../lib/core/problem.js';
+import { orDeleteNode, orWipeNode } from '../lib/core/pod-advice.ts';
+import { defineFault, defineWarning } from '../lib/core/problem.ts';
 
 export const ALLOCATION_DELAYED = defineFault('allocation-delayed', {
   meaning: 'Allocation is waiting for other hosts, which normally resolves automatically.',

@@ -2,34 +2,34 @@
  * Handles the IPAM states, handshakes and space requests that peers send.
  * Source: spec/weave-net-2/ipam.md 8.
  */
-import { ProtocolError } from '../lib/core/errors.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
-import type { GossipData } from '../mesh/gossip-channel.js';
-import type { IpamActionQueue } from './action-queue.js';
-import type { AllocationState } from './allocation/allocation-state.js';
-import type { PendingAddressRequests } from './allocation/pending-requests.js';
-import type { AllocationPauseTracker } from './allocation-pause-tracker.js';
-import type { RingConflictReporter } from './peers/conflict-reporter.js';
-import type { InitialRingConsensus } from './peers/initial-ring-consensus.js';
+import { ProtocolError } from '../lib/core/errors.ts';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
+import type { GossipData } from '../mesh/gossip-channel.ts';
+import type { IpamActionQueue } from './action-queue.ts';
+import type { AllocationState } from './allocation/allocation-state.ts';
+import type { PendingAddressRequests } from './allocation/pending-requests.ts';
+import type { AllocationPauseTracker } from './allocation-pause-tracker.ts';
+import type { RingConflictReporter } from './peers/conflict-reporter.ts';
+import type { InitialRingConsensus } from './peers/initial-ring-consensus.ts';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamUnicast,
   type IpamGossipState,
   type ReceivedRing,
-} from './peers/message-codec.js';
-import type { IpamMessageSender } from './peers/message-sender.js';
-import type { IpamSignatures } from './peers/message-signatures.js';
-import { isMisled } from './peers/ownership-votes.js';
-import type { IpamPeerTable } from './peers/peer-table.js';
-import { findNeighbourCorrection, planRingMerge } from './peers/plan-ring-merge.js';
-import type { RangeHandshakeManager } from './peers/range-handshake.js';
-import { preferredRing } from './peers/ring-preference.js';
-import type { PeerDepartureHandler } from './removal/departure-handler.js';
-import { validateIpamRing } from './ring/ring.js';
-import { checkRingsMergeable } from './ring/ring-merge.js';
-import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/address-range.js';
-import type { IpamTuning } from './tuning.js';
+} from './peers/message-codec.ts';
+import type { IpamMessageSender } from './peers/message-sender.ts';
+import type { IpamSignatures } from './peers/message-signatures.ts';
+import { isMisled } from './peers/ownership-votes.ts';
+import type { IpamPeerTable } from './peers/peer-table.ts';
+import { findNeighbourCorrection, planRingMerge } from './peers/plan-ring-merge.ts';
+import type { RangeHandshakeManager } from './peers/range-handshake.ts';
+import { preferredRing } from './peers/ring-preference.ts';
+import type { PeerDepartureHandler } from './removal/departure-handler.ts';
+import { validateIpamRing } from './ring/ring.ts';
+import { checkRingsMergeable } from './ring/ring-merge.ts';
+import { type AddressRange, formatRangeAsCidr, isSameRange } from './space/address-range.ts';
+import type { IpamTuning } from './tuning.ts';
 
 export interface RingGossipDeps {
   readonly peers: IpamPeerTable;

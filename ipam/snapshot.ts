@@ -2,17 +2,17 @@
  * Converts the allocator's state to and from the snapshot stored on disk. Source:
  * spec/weave-net-2/ipam.md 11.
  */
-import { DecodeError, ProtocolError } from '../lib/core/errors.js';
-import type { Ipv4 } from '../lib/core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../lib/core/peer-name.js';
-import type { AllocationState } from './allocation/allocation-state.js';
+import { DecodeError, ProtocolError } from '../lib/core/errors.ts';
+import type { Ipv4 } from '../lib/core/numeric-ipv4.ts';
+import { type PeerName, peerNameFromNumber } from '../lib/core/peer-name.ts';
+import type { AllocationState } from './allocation/allocation-state.ts';
 import type {
   IpamSnapshot,
   IpamStateDelta,
   SnapshotRestoreOutcome,
   StoredAllocation,
-} from './allocator-types.js';
-import { type AddressRange, isSameRange } from './space/address-range.js';
+} from './allocator-types.ts';
+import { type AddressRange, isSameRange } from './space/address-range.ts';
 
 export interface IpamSnapshotInputs {
   readonly localPeer: PeerName;

@@ -1,10 +1,10 @@
 /** Timeouts and sizes that the IPAM protocol leaves to the implementation. */
-import { TAKEOVER_VERSION_INCREMENT } from './ring/ring.js';
+import { TAKEOVER_VERSION_INCREMENT } from './ring/ring.ts';
 import {
   type RingConflict,
   type RingConflictResolution,
   resolveRingConflictBetweenV3Peers,
-} from './ring/ring-merge.js';
+} from './ring/ring-merge.ts';
 
 export interface IpamTuning {
   /**

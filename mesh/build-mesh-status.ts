@@ -1,28 +1,28 @@
 /** Builds the mesh status for `weave status`, `weave report` and metrics. */
-import { formatDuration } from '../lib/core/duration.js';
-import { formatCidr } from '../lib/core/ip.js';
-import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.js';
-import type { ForcedTcpList } from './forced-tcp.js';
-import type { Gossip } from './gossip/gossip.js';
-import type { MeshCounters } from './mesh-counters.js';
+import { formatDuration } from '../lib/core/duration.ts';
+import { formatCidr } from '../lib/core/ip.ts';
+import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
+import type { ForcedTcpList } from './forced-tcp.ts';
+import type { Gossip } from './gossip/gossip.ts';
+import type { MeshCounters } from './mesh-counters.ts';
 import type {
   ConnectionStatus,
   MeshStatus,
   PeerConnectionStatus,
   PeerStatus,
   RouteStatus,
-} from './mesh-status-types.js';
-import type { MeshOptions } from './mesh-types.js';
-import type { Dialer, DialTargetStatus } from './peer/dialer.js';
-import { selectProtocolVersionRange } from './peer/handshake.js';
-import type { RefusedConnection } from './peer/refused-connection-log.js';
-import type { AdmittedSession } from './peer/session-table.js';
-import type { PeerPresenceTracker } from './records/peer-presence-tracker.js';
-import type { SessionLifecycle } from './session-lifecycle.js';
-import { formatLinkAddress, isPunchedLink } from './topology/link-address.js';
-import type { PeerEntry, PeerTable } from './topology/peer-table.js';
-import type { Topology } from './topology/topology.js';
-import type { TransportSelector } from './transport-selector.js';
+} from './mesh-status-types.ts';
+import type { MeshOptions } from './mesh-types.ts';
+import type { Dialer, DialTargetStatus } from './peer/dialer.ts';
+import { selectProtocolVersionRange } from './peer/handshake.ts';
+import type { RefusedConnection } from './peer/refused-connection-log.ts';
+import type { AdmittedSession } from './peer/session-table.ts';
+import type { PeerPresenceTracker } from './records/peer-presence-tracker.ts';
+import type { SessionLifecycle } from './session-lifecycle.ts';
+import { formatLinkAddress, isPunchedLink } from './topology/link-address.ts';
+import type { PeerEntry, PeerTable } from './topology/peer-table.ts';
+import type { Topology } from './topology/topology.ts';
+import type { TransportSelector } from './transport-selector.ts';
 
 /**
  * The mesh components from which the status is built, and the current monotonic and wall-clock

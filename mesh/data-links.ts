@@ -7,28 +7,28 @@
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
-import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../lib/core/ip.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { CONTROL_TAG } from './control-message.js';
-import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.js';
-import type { MeshOptions } from './mesh-types.js';
+import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../lib/core/ip.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { CONTROL_TAG } from './control-message.ts';
+import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.ts';
+import type { MeshOptions } from './mesh-types.ts';
 import {
   type DataCipher,
   DEFAULT_TRANSPORT_NAME,
   LAST_RESORT_COST_MS,
   type LinkCost,
-} from './overlay-transport.js';
-import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.js';
-import { createLocalCloseReason } from './peer/close-reasons.js';
-import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
-import type { SessionLifecycle } from './session-lifecycle.js';
-import { TcpFallbackQueues } from './tcp-fallback-queues.js';
-import type { LinkAvoidance } from './topology/link-avoidance.js';
+} from './overlay-transport.ts';
+import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.ts';
+import { createLocalCloseReason } from './peer/close-reasons.ts';
+import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.ts';
+import type { SessionLifecycle } from './session-lifecycle.ts';
+import { TcpFallbackQueues } from './tcp-fallback-queues.ts';
+import type { LinkAvoidance } from './topology/link-avoidance.ts';
 import type {
   TransportPeerEvent,
   TransportSelector,
   TransportSelectorAction,
-} from './transport-selector.js';
+} from './transport-selector.ts';
 
 /** Number of neighbours that are asked for this host's NAT mapping. Two reveal a symmetric NAT. */
 const MAX_OBSERVERS = 2;

@@ -1,23 +1,23 @@
 /** Connects the gossip layer to sessions: decodes received gossip and sends queued gossip. */
-import { DecodeError, errorText, ProtocolError } from '../lib/core/errors.js';
-import type { RateLimitedLog } from '../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import { toSafeWord } from '../lib/core/untrusted-text.js';
+import { DecodeError, errorText, ProtocolError } from '../lib/core/errors.ts';
+import type { RateLimitedLog } from '../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
+import { toSafeWord } from '../lib/core/untrusted-text.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   encodeGossip,
   GOSSIP_TAGS,
   type GossipMessage,
-} from './control-message.js';
-import { DIGEST_CHANNEL_NAME } from './gossip/digest-sync.js';
-import type { Gossip } from './gossip/gossip.js';
-import type { GossipSender, PartialGossipChannel } from './gossip-channel.js';
-import type { MeshCounters } from './mesh-counters.js';
-import { closeReasonFromError } from './peer/close-reasons.js';
-import type { Session } from './peer/session-table.js';
-import type { SessionLifecycle } from './session-lifecycle.js';
-import { TOPOLOGY_CHANNEL } from './topology/topology-channel.js';
+} from './control-message.ts';
+import { DIGEST_CHANNEL_NAME } from './gossip/digest-sync.ts';
+import type { Gossip } from './gossip/gossip.ts';
+import type { GossipSender, PartialGossipChannel } from './gossip-channel.ts';
+import type { MeshCounters } from './mesh-counters.ts';
+import { closeReasonFromError } from './peer/close-reasons.ts';
+import type { Session } from './peer/session-table.ts';
+import type { SessionLifecycle } from './session-lifecycle.ts';
+import { TOPOLOGY_CHANNEL } from './topology/topology-channel.ts';
 
 /**
  * The gossip channels on which an invalid message closes the session. Routers validate every

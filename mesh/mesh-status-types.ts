@@ -4,11 +4,11 @@
  * is computed lazily.
  */
 
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { Problem } from '../lib/core/problem.js';
-import type { TransportAttributes } from './overlay-transport.js';
-import type { HolePunchFailure } from './pair/hole-punch-manager.js';
-import type { PeerIdentity } from './topology/peer-entry.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Problem } from '../lib/core/problem.ts';
+import type { TransportAttributes } from './overlay-transport.ts';
+import type { HolePunchFailure } from './pair/hole-punch-manager.ts';
+import type { PeerIdentity } from './topology/peer-entry.ts';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;

@@ -2,21 +2,21 @@
  * Types for configuring the mesh state machine, and for the I/O actions that it asks its caller to
  * perform.
  */
-import type { Clock } from '../lib/core/clock.js';
-import type { Cidr, Ip } from '../lib/core/ip.js';
-import type { Logger } from '../lib/core/log.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { Random } from '../lib/core/random.js';
-import type { Gossip, GossipDeps } from './gossip/gossip.js';
-import type { MemberKeyring, SignatureVerifier } from './members/keyring.js';
-import type { NetworkMembership } from './members/network-membership.js';
-import type { OverlayTransport } from './overlay-transport.js';
-import type { ProtocolVersion } from './peer/connection.js';
-import type { LocalIdentityProvenance } from './peer/decide-identity-reset.js';
-import type { DialAction } from './peer/dialer.js';
-import type { KnownPeer } from './peer/known-neighbours.js';
-import type { Cipher } from './peer/negotiate-cipher.js';
-import type { PeerNameOwner } from './peer/peer-name-conflict-resolver.js';
+import type { Clock } from '../lib/core/clock.ts';
+import type { Cidr, Ip } from '../lib/core/ip.ts';
+import type { Logger } from '../lib/core/log.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Random } from '../lib/core/random.ts';
+import type { Gossip, GossipDeps } from './gossip/gossip.ts';
+import type { MemberKeyring, SignatureVerifier } from './members/keyring.ts';
+import type { NetworkMembership } from './members/network-membership.ts';
+import type { OverlayTransport } from './overlay-transport.ts';
+import type { ProtocolVersion } from './peer/connection.ts';
+import type { LocalIdentityProvenance } from './peer/decide-identity-reset.ts';
+import type { DialAction } from './peer/dialer.ts';
+import type { KnownPeer } from './peer/known-neighbours.ts';
+import type { Cipher } from './peer/negotiate-cipher.ts';
+import type { PeerNameOwner } from './peer/peer-name-conflict-resolver.ts';
 
 export interface MeshOptions {
   readonly name: PeerName;

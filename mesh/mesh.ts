@@ -15,74 +15,74 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { fromHex, toHex } from '../lib/core/bytes.js';
-import { errorCode, errorText } from '../lib/core/errors.js';
-import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.js';
-import { RateLimitedLog } from '../lib/core/log.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { SessionAdmissionMeshView } from './admission-control.js';
-import { buildMeshStatus } from './build-mesh-status.js';
-import { CONTROL_TAG } from './control-message.js';
-import { DataLinks } from './data-links.js';
-import { ForcedTcpList } from './forced-tcp.js';
-import { CatchUpTracker } from './gossip/catch-up-tracker.js';
-import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.js';
-import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.js';
-import { GossipPump } from './gossip-pump.js';
-import { TrustRecordChannel } from './members/trust-record-channel.js';
-import { MeshCounters } from './mesh-counters.js';
-import type { MeshStatus } from './mesh-status-types.js';
-import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.js';
-import { NeighbourSelection } from './neighbour-selection.js';
-import type { DataCipher } from './overlay-transport.js';
-import { HostEndpoints } from './pair/host-endpoints.js';
-import { RelayedPeerManager } from './pair/relayed-peer-manager.js';
-import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
-import type { ResolvedTarget } from './peer/configured-peers.js';
-import type { NewTcpConnection } from './peer/connection.js';
+import { fromHex, toHex } from '../lib/core/bytes.ts';
+import { errorCode, errorText } from '../lib/core/errors.ts';
+import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.ts';
+import { RateLimitedLog } from '../lib/core/log.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { SessionAdmissionMeshView } from './admission-control.ts';
+import { buildMeshStatus } from './build-mesh-status.ts';
+import { CONTROL_TAG } from './control-message.ts';
+import { DataLinks } from './data-links.ts';
+import { ForcedTcpList } from './forced-tcp.ts';
+import { CatchUpTracker } from './gossip/catch-up-tracker.ts';
+import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.ts';
+import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.ts';
+import { GossipPump } from './gossip-pump.ts';
+import { TrustRecordChannel } from './members/trust-record-channel.ts';
+import { MeshCounters } from './mesh-counters.ts';
+import type { MeshStatus } from './mesh-status-types.ts';
+import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.ts';
+import { NeighbourSelection } from './neighbour-selection.ts';
+import type { DataCipher } from './overlay-transport.ts';
+import { HostEndpoints } from './pair/host-endpoints.ts';
+import { RelayedPeerManager } from './pair/relayed-peer-manager.ts';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.ts';
+import type { ResolvedTarget } from './peer/configured-peers.ts';
+import type { NewTcpConnection } from './peer/connection.ts';
 import {
   decideIdentityChange,
   type IdentityChallenge,
   type LocalIdentityProvenance,
-} from './peer/decide-identity-reset.js';
-import type { DialError } from './peer/dial-target.js';
-import type { KnownPeer } from './peer/known-neighbours.js';
+} from './peer/decide-identity-reset.ts';
+import type { DialError } from './peer/dial-target.ts';
+import type { KnownPeer } from './peer/known-neighbours.ts';
 import {
   PeerNameConflictResolver,
   type PeerNameOwner,
-} from './peer/peer-name-conflict-resolver.js';
+} from './peer/peer-name-conflict-resolver.ts';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   SessionTable,
-} from './peer/session-table.js';
+} from './peer/session-table.ts';
 import {
   type AnnouncedHostState,
   type PeerPresence,
   PeerPresenceTracker,
-} from './records/peer-presence-tracker.js';
-import { RecordStore } from './records/record-store.js';
-import { selectSavedRecords } from './records/select-saved-records.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.js';
-import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionLifecycle } from './session-lifecycle.js';
-import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.js';
-import { TopologyVersionLimits } from './topology/entry-version-limits.js';
-import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.js';
-import { LinkAvoidance } from './topology/link-avoidance.js';
+} from './records/peer-presence-tracker.ts';
+import { RecordStore } from './records/record-store.ts';
+import { selectSavedRecords } from './records/select-saved-records.ts';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.ts';
+import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionLifecycle } from './session-lifecycle.ts';
+import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.ts';
+import { TopologyVersionLimits } from './topology/entry-version-limits.ts';
+import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.ts';
+import { LinkAvoidance } from './topology/link-avoidance.ts';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
   LinkSelector,
   listPoorlyConnectedNeighbours,
-} from './topology/link-selector.js';
-import type { PeerEntry, PeerTable } from './topology/peer-table.js';
-import type { Routes } from './topology/routes.js';
-import { Topology, type TopologyEvent } from './topology/topology.js';
+} from './topology/link-selector.ts';
+import type { PeerEntry, PeerTable } from './topology/peer-table.ts';
+import type { Routes } from './topology/routes.ts';
+import { Topology, type TopologyEvent } from './topology/topology.ts';
 import {
   type TransportPeerEvent,
   TransportSelector,
   type TransportSelectorAction,
-} from './transport-selector.js';
+} from './transport-selector.ts';
 
 /**
  * How long to wait before resynchronising with neighbours after a peer name has been reassigned to

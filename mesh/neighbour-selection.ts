@@ -2,19 +2,19 @@
  * Manages this router's neighbours: which peers to dial (peer/dialer.ts), which connections to
  * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { Random } from '../lib/core/random.js';
-import { CONTROL_TAG } from './control-message.js';
-import type { MeshAction, MeshOptions } from './mesh-types.js';
-import type { HostEndpoints } from './pair/host-endpoints.js';
-import { type CloseReason, UNUSED } from './peer/close-reasons.js';
-import type { ResolvedTarget } from './peer/configured-peers.js';
-import { Dialer } from './peer/dialer.js';
-import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.js';
-import type { PeerDepartureKind, PeerPresenceTracker } from './records/peer-presence-tracker.js';
-import type { SessionLifecycle } from './session-lifecycle.js';
-import type { LinkSelector } from './topology/link-selector.js';
-import type { PeerTable } from './topology/peer-table.js';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Random } from '../lib/core/random.ts';
+import { CONTROL_TAG } from './control-message.ts';
+import type { MeshAction, MeshOptions } from './mesh-types.ts';
+import type { HostEndpoints } from './pair/host-endpoints.ts';
+import { type CloseReason, UNUSED } from './peer/close-reasons.ts';
+import type { ResolvedTarget } from './peer/configured-peers.ts';
+import { Dialer } from './peer/dialer.ts';
+import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.ts';
+import type { PeerDepartureKind, PeerPresenceTracker } from './records/peer-presence-tracker.ts';
+import type { SessionLifecycle } from './session-lifecycle.ts';
+import type { LinkSelector } from './topology/link-selector.ts';
+import type { PeerTable } from './topology/peer-table.ts';
 
 /** The values of the first byte of a forget message (spec/protocol.md 4.7). */
 const REMEMBER = 0;

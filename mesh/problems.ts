@@ -1,6 +1,6 @@
 /** The kinds of problems that the mesh finds. */
-import { orDeletePod } from '../lib/core/pod-advice.js';
-import { defineWarning } from '../lib/core/problem.js';
+import { orDeletePod } from '../lib/core/pod-advice.ts';
+import { defineWarning } from '../lib/core/problem.ts';
 
 export const FORCE_TCP_INEFFECTIVE = defineWarning('force-tcp-ineffective', {
   meaning: 'A host in `--force-tcp` is unknown, is relayed, or cannot carry traffic over TCP.',

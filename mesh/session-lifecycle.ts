@@ -10,45 +10,45 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { wipeBytes } from '../lib/core/bytes.js';
-import { DecodeError } from '../lib/core/errors.js';
+import { wipeBytes } from '../lib/core/bytes.ts';
+import { DecodeError } from '../lib/core/errors.ts';
 import {
   formatEndpoint,
   type Ip,
   parseEndpoint,
   parseEndpointIp,
   parseIpOrNull,
-} from '../lib/core/ip.js';
-import type { LogFields, RateLimitedLog } from '../lib/core/log.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import type { Problem } from '../lib/core/problem.js';
-import type { Random } from '../lib/core/random.js';
-import { computeRateLimitKey } from '../lib/core/rate-limits.js';
+} from '../lib/core/ip.ts';
+import type { LogFields, RateLimitedLog } from '../lib/core/log.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Problem } from '../lib/core/problem.ts';
+import type { Random } from '../lib/core/random.ts';
+import { computeRateLimitKey } from '../lib/core/rate-limits.ts';
 import {
   AdmissionControl,
   type AdmissionEvent,
   type SessionAdmissionMeshView,
-} from './admission-control.js';
-import { CONTROL_TAG } from './control-message.js';
-import type { MeshCounters } from './mesh-counters.js';
-import type { MeshAction, MeshOptions } from './mesh-types.js';
-import { type DataCipher, DEFAULT_TRANSPORT_NAME } from './overlay-transport.js';
-import { AcceptRateLimiter } from './peer/accept-rate-limiter.js';
-import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.js';
-import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from './peer/connection.js';
-import { describePeer, type PeerAdmittedDecision } from './peer/decide-admission.js';
-import { buildOpenConnectionsHandshakeField } from './peer/detect-stale-connection.js';
-import type { DialError } from './peer/dial-target.js';
-import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.js';
-import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.js';
-import type { RekeyAction } from './peer/session-rekeyer.js';
+} from './admission-control.ts';
+import { CONTROL_TAG } from './control-message.ts';
+import type { MeshCounters } from './mesh-counters.ts';
+import type { MeshAction, MeshOptions } from './mesh-types.ts';
+import { type DataCipher, DEFAULT_TRANSPORT_NAME } from './overlay-transport.ts';
+import { AcceptRateLimiter } from './peer/accept-rate-limiter.ts';
+import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.ts';
+import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from './peer/connection.ts';
+import { describePeer, type PeerAdmittedDecision } from './peer/decide-admission.ts';
+import { buildOpenConnectionsHandshakeField } from './peer/detect-stale-connection.ts';
+import type { DialError } from './peer/dial-target.ts';
+import type { PeerNameConflictResolver } from './peer/peer-name-conflict-resolver.ts';
+import { type RefusedConnection, RefusedConnectionLog } from './peer/refused-connection-log.ts';
+import type { RekeyAction } from './peer/session-rekeyer.ts';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   type SessionTable,
-} from './peer/session-table.js';
-import { isTrustedAddress } from './peer/trusted-subnets.js';
+} from './peer/session-table.ts';
+import { isTrustedAddress } from './peer/trusted-subnets.ts';
 
 /** Maximum number of peers whose last close reason is remembered. */
 const MAX_REMEMBERED_ENDS = 256;

@@ -5,7 +5,7 @@
  * itself. A full queue drops datagrams, which signals congestion to the sending workloads.
  * Source: spec/protocol.md 9.8.
  */
-import { MAX_SESSION_QUEUE_BYTES } from './overlay-transport.js';
+import { MAX_SESSION_QUEUE_BYTES } from './overlay-transport.ts';
 
 /** The handshake feature that a router advertises if it accepts datagrams over TCP. */
 export const TCP_FALLBACK_FEATURE_KEY = 'TcpFallback';

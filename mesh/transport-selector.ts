@@ -9,11 +9,11 @@
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
-import type { Endpoint } from '../lib/core/ip.js';
-import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { TokenBucket } from '../lib/core/rate-limits.js';
-import { decodeOverlayControl, encodeOverlayControl } from './control-message.js';
+import type { Endpoint } from '../lib/core/ip.ts';
+import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { TokenBucket } from '../lib/core/rate-limits.ts';
+import { decodeOverlayControl, encodeOverlayControl } from './control-message.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
@@ -21,7 +21,7 @@ import type {
   TransportAttributes,
   TransportConnectionParams,
   TransportEvent,
-} from './overlay-transport.js';
+} from './overlay-transport.ts';
 
 export type TransportSelectorAction =
   | {

@@ -4,22 +4,22 @@
  * `--remove DB_PREFIX…`, it removes them instead, and prints a line for each one that it could not.
  */
 
-import { removeDockerLeftovers } from '../features/docker/index.js';
+import { removeDockerLeftovers } from '../features/docker/index.ts';
 import {
   createHostDeps,
   describeLeftoverResources,
   listRemovableHostResources,
   removeLeftoverResources,
-} from '../host/index.js';
-import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.js';
-import { systemClock } from '../lib/core/clock.js';
-import { errorText } from '../lib/core/errors.js';
-import { HealthTracker } from '../lib/core/health-tracker.js';
-import { findHostRootForNetns } from '../lib/core/io/netns-resolv-conf.js';
-import { Scheduler } from '../lib/core/io/scheduler.js';
-import { silentLogger as log } from '../lib/core/log.js';
-import { systemRandom } from '../lib/sys/random.js';
-import { createContainerEngines } from '../workloads/index.js';
+} from '../host/index.ts';
+import { DEFAULT_BRIDGE_NAME } from '../lib/api/host-resource-names.ts';
+import { systemClock } from '../lib/core/clock.ts';
+import { errorText } from '../lib/core/errors.ts';
+import { HealthTracker } from '../lib/core/health-tracker.ts';
+import { findHostRootForNetns } from '../lib/core/io/netns-resolv-conf.ts';
+import { Scheduler } from '../lib/core/io/scheduler.ts';
+import { silentLogger as log } from '../lib/core/log.ts';
+import { systemRandom } from '../lib/sys/random.ts';
+import { createContainerEngines } from '../workloads/index.ts';
 
 const health = new HealthTracker({ clock: systemClock, log });
 const scheduler = new Scheduler(health);

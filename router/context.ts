@@ -1,11 +1,11 @@
 /** The router's view of its context, with the services that only this directory uses. */
-import type { KubernetesNode } from '../features/kubernetes/index.js';
-import type { MembershipStore } from '../features/membership/index.js';
-import type { BaseContext } from '../lib/api/router-context.js';
-import type { RouterFeature } from '../lib/api/router-feature.js';
-import type { RouterConfig } from './options/router-config.js';
-import type { RouterState, StateStore } from './state/state-store.js';
-import type { Linger } from './upgrade/lingering-router.js';
+import type { KubernetesNode } from '../features/kubernetes/index.ts';
+import type { MembershipStore } from '../features/membership/index.ts';
+import type { BaseContext } from '../lib/api/router-context.ts';
+import type { RouterFeature } from '../lib/api/router-feature.ts';
+import type { RouterConfig } from './options/router-config.ts';
+import type { RouterState, StateStore } from './state/state-store.ts';
+import type { Linger } from './upgrade/lingering-router.ts';
 
 export interface RouterContext extends BaseContext<RouterConfig, RouterState> {
   readonly config: RouterConfig;

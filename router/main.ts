@@ -5,50 +5,50 @@
 
 import { on } from 'node:events';
 import { hostname } from 'node:os';
-import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.js';
-import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.js';
-import { readKnownPasswords, readPendingJoin } from '../lib/api/join/io/join-files.js';
-import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.js';
-import { equalBytes } from '../lib/core/bytes.js';
-import { systemClock } from '../lib/core/clock.js';
-import { errorCode, WeaveError } from '../lib/core/errors.js';
-import { HealthTracker } from '../lib/core/health-tracker.js';
-import { readPackageVersion } from '../lib/core/io/package-file.js';
-import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.js';
-import { Scheduler } from '../lib/core/io/scheduler.js';
-import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import { setPodState } from '../lib/core/pod-advice.js';
-import { Scope } from '../lib/core/scope.js';
-import { isOnlyAdmin, type OtherMember } from '../lib/health/only-admin.js';
-import { disableCoreDumps } from '../lib/sys/core-dumps.js';
-import { LogFile } from '../lib/sys/log-file.js';
-import { systemRandom } from '../lib/sys/random.js';
-import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.js';
-import { describeOptions } from './options/describe-options.js';
-import { readEarlierNetwork } from './options/earlier-network.js';
-import { readLocalFile } from './options/read-local-file.js';
+import { type KubernetesNode, prepareKubernetes } from '../features/kubernetes/index.ts';
+import { DEFAULT_DB_PREFIX } from '../lib/api/host-resource-names.ts';
+import { readKnownPasswords, readPendingJoin } from '../lib/api/join/io/join-files.ts';
+import type { LaunchPlan, RequestedSettings } from '../lib/api/settings-endpoint.ts';
+import { equalBytes } from '../lib/core/bytes.ts';
+import { systemClock } from '../lib/core/clock.ts';
+import { errorCode, WeaveError } from '../lib/core/errors.ts';
+import { HealthTracker } from '../lib/core/health-tracker.ts';
+import { readPackageVersion } from '../lib/core/io/package-file.ts';
+import { findUnmetRouterRequirement } from '../lib/core/io/router-requirements.ts';
+import { Scheduler } from '../lib/core/io/scheduler.ts';
+import { createForwardingLogger, type Logger, silentLogger } from '../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
+import { setPodState } from '../lib/core/pod-advice.ts';
+import { Scope } from '../lib/core/scope.ts';
+import { isOnlyAdmin, type OtherMember } from '../lib/health/only-admin.ts';
+import { disableCoreDumps } from '../lib/sys/core-dumps.ts';
+import { LogFile } from '../lib/sys/log-file.ts';
+import { systemRandom } from '../lib/sys/random.ts';
+import { concealSecrets, type UnredactedArgsAndEnv } from './options/conceal-secrets.ts';
+import { describeOptions } from './options/describe-options.ts';
+import { readEarlierNetwork } from './options/earlier-network.ts';
+import { readLocalFile } from './options/read-local-file.ts';
 import {
   type LoadedConfig,
   parseStartupAction,
   type RouterConfig,
   type StartupAction,
-} from './options/router-config.js';
-import { choosePeerName } from './peers/choose-peer-name.js';
-import { ensureNetworkPassword } from './peers/ensure-network-password.js';
-import { readSystemIds } from './peers/system-ids.js';
-import { ConfigReloader } from './process/config-reloader.js';
-import { createLogger } from './process/create-logger.js';
-import { describeStartFailure } from './process/describe-start-failure.js';
-import { ExitReasonRecorder } from './process/exit-reason-recorder.js';
-import { applyMemorySettings, releaseStartupMemory } from './process/memory-settings.js';
-import { handleSignals } from './process/signals.js';
-import { isStandardErrorStalled, writeToStandardError } from './process/standard-error.js';
-import { raiseControlThreadPriority } from './process/thread-priority.js';
-import type { Router } from './router.js';
-import { checkStateFiles } from './state/check-state-files.js';
-import { createInstallationFeature, isRunByService } from './upgrade/installation-feature.js';
-import { SuccessorProcess } from './upgrade/successor-process.js';
+} from './options/router-config.ts';
+import { choosePeerName } from './peers/choose-peer-name.ts';
+import { ensureNetworkPassword } from './peers/ensure-network-password.ts';
+import { readSystemIds } from './peers/system-ids.ts';
+import { ConfigReloader } from './process/config-reloader.ts';
+import { createLogger } from './process/create-logger.ts';
+import { describeStartFailure } from './process/describe-start-failure.ts';
+import { ExitReasonRecorder } from './process/exit-reason-recorder.ts';
+import { applyMemorySettings, releaseStartupMemory } from './process/memory-settings.ts';
+import { handleSignals } from './process/signals.ts';
+import { isStandardErrorStalled, writeToStandardError } from './process/standard-error.ts';
+import { raiseControlThreadPriority } from './process/thread-priority.ts';
+import type { Router } from './router.ts';
+import { checkStateFiles } from './state/check-state-files.ts';
+import { createInstallationFeature, isRunByService } from './upgrade/installation-feature.ts';
+import { SuccessorProcess } from './upgrade/successor-process.ts';
 
 /** The exit code that is used when a new router process has taken over from this one. */
 const HANDED_OVER_EXIT_CODE = 4;
@@ -164,14 +164,14 @@ class Daemon {
     checkStateFiles(config.dbPrefix, log);
     health.watch(this.#exitReason.watchLastCrash(systemClock));
     this.#exitReason.recordStarting();
-    const { loadBootRules } = await import('../host/index.js');
+    const { loadBootRules } = await import('../host/index.ts');
     await loadBootRules(config, log);
     const kubernetes = await prepareKubernetes(config, {
       env,
       processEnv,
       readConfig: (variables) => readWith(variables).config,
       readStoredRange: async () =>
-        (await import('./state/legacy/import-database.js')).readStoredRange(config, env),
+        (await import('./state/legacy/import-database.ts')).readStoredRange(config, env),
     });
     this.#node = kubernetes;
     const read = kubernetes === null ? this.#first : readWith(kubernetes.environmentVariables);
@@ -196,8 +196,8 @@ class Daemon {
       readSavedConfig: () => parseConfig({ argv: [], env: {} }),
     });
     // Import the router lazily, so that --help and --check-config stay fast.
-    const { Router } = await import('./router.js');
-    const { watchForMissingPassword } = await import('./peers/unencrypted-warning.js');
+    const { Router } = await import('./router.ts');
+    const { watchForMissingPassword } = await import('./peers/unencrypted-warning.ts');
     health.watch(watchForMissingPassword(loaded, readConfig));
     const router = new Router(loaded, {
       env,
@@ -286,7 +286,7 @@ class Daemon {
 /** Reads `state.json`. Nothing is modified. */
 async function peekState({ config }: LoadedConfig) {
   const health = new HealthTracker({ clock: systemClock, log: silentLogger });
-  const { StateStore } = await import('./state/state-store.js');
+  const { StateStore } = await import('./state/state-store.ts');
   return new StateStore(config, { log: silentLogger, health }).readFromDisk();
 }
 
@@ -312,7 +312,7 @@ async function describeRequest(loaded: LoadedConfig, plan: LaunchPlan): Promise<
   const { config, password, passwordFile, givenOptions } = loaded;
   const { dbPrefix, nickname, peers } = config;
   const name = await findPeerName(loaded);
-  const { MembershipStore } = await import('../features/membership/index.js');
+  const { MembershipStore } = await import('../features/membership/index.ts');
   const base = { clock: systemClock, random: systemRandom, log: silentLogger };
   const health = new HealthTracker(base);
   const env = { ...base, health, scheduler: new Scheduler(health) };

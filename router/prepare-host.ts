@@ -1,30 +1,30 @@
 /** The steps that come before the router changes the host or replaces a running router. */
 
-import { assertNoSavedRules, findCutConnections } from '../features/access/index.js';
-import { listPodNamesBySandboxId } from '../features/kubernetes/index.js';
-import type { HostContext } from '../host/context.js';
-import { addHostNetwork, readBridgeMac } from '../host/index.js';
-import { removeStateFiles } from '../lib/api/io/state-files.js';
-import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.js';
-import { formatMac, type Mac } from '../lib/core/mac.js';
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.js';
-import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.js';
-import { checkRangeOverlap, createContainerEngines } from '../workloads/index.js';
-import type { RouterContext } from './context.js';
-import { adoptJoinedPeerName, assertNoPeerNameConflict } from './peers/change-identity.js';
-import { choosePeerName } from './peers/choose-peer-name.js';
+import { assertNoSavedRules, findCutConnections } from '../features/access/index.ts';
+import { listPodNamesBySandboxId } from '../features/kubernetes/index.ts';
+import type { HostContext } from '../host/context.ts';
+import { addHostNetwork, readBridgeMac } from '../host/index.ts';
+import { removeStateFiles } from '../lib/api/io/state-files.ts';
+import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.ts';
+import { formatMac, type Mac } from '../lib/core/mac.ts';
+import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
+import { type HandshakeProbeOptions, probeHandshake } from '../mesh/io/handshake-probe.ts';
+import { checkRangeOverlap, createContainerEngines } from '../workloads/index.ts';
+import type { RouterContext } from './context.ts';
+import { adoptJoinedPeerName, assertNoPeerNameConflict } from './peers/change-identity.ts';
+import { choosePeerName } from './peers/choose-peer-name.ts';
 import {
   buildHandshakeFeatures,
   chooseMinProtocolVersion,
   formatHandshakeSettings,
   shouldReuseStoredPeers,
-} from './peers/mesh-settings.js';
-import { readSystemIds } from './peers/system-ids.js';
-import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.js';
-import { formatResetCommand } from './state/format-reset-command.js';
-import { checkLegacyDatabase } from './state/legacy/check-database-after-import.js';
-import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.js';
-import type { RouterTakeOver, TakeOverChecks } from './upgrade/take-over.js';
+} from './peers/mesh-settings.ts';
+import { readSystemIds } from './peers/system-ids.ts';
+import { findDamagedStateFiles, recordDeletedState } from './state/check-state-files.ts';
+import { formatResetCommand } from './state/format-reset-command.ts';
+import { checkLegacyDatabase } from './state/legacy/check-database-after-import.ts';
+import { findLegacyDatabase, importLegacyDatabase } from './state/legacy/import-database.ts';
+import type { RouterTakeOver, TakeOverChecks } from './upgrade/take-over.ts';
 
 const RETRY_MS = 5_000;
 
@@ -142,7 +142,7 @@ async function tryDryRun(context: RouterContext & HostContext): Promise<string |
     context.env.log.info('skipping the dry run, which needs CAP_SYS_ADMIN');
     return null;
   }
-  const { dryRunRouter } = await import('./upgrade/dry-run.js');
+  const { dryRunRouter } = await import('./upgrade/dry-run.ts');
   return await dryRunRouter({
     dbPrefix,
     socketPath: socketPath ?? '',

@@ -1,6 +1,6 @@
 /** The kinds of problems with the router's installation, settings, stored state and data plane. */
-import { adviseOnPod } from '../lib/core/pod-advice.js';
-import { defineFault, defineWarning } from '../lib/core/problem.js';
+import { adviseOnPod } from '../lib/core/pod-advice.ts';
+import { defineFault, defineWarning } from '../lib/core/problem.ts';
 
 export const NOT_AT_BOOT = defineWarning('not-at-boot', {
   meaning:

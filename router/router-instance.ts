@@ -6,48 +6,48 @@
  */
 
 import { resolve } from 'node:path';
-import { Enforcement, startAccess } from '../features/access/index.js';
-import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/index.js';
-import { preloadDockerModules, startDocker } from '../features/docker/index.js';
-import { listPlacedNames } from '../features/docker/placements/index.js';
-import { dockerStateSection } from '../features/docker/state.js';
-import { createGatewayRoutes, startGateway } from '../features/gateway/index.js';
-import { watchCluster } from '../features/kubernetes/index.js';
+import { Enforcement, startAccess } from '../features/access/index.ts';
+import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/index.ts';
+import { preloadDockerModules, startDocker } from '../features/docker/index.ts';
+import { listPlacedNames } from '../features/docker/placements/index.ts';
+import { dockerStateSection } from '../features/docker/state.ts';
+import { createGatewayRoutes, startGateway } from '../features/gateway/index.ts';
+import { watchCluster } from '../features/kubernetes/index.ts';
 import {
   createNetworkPolicies,
   createPolicyRoutes,
-} from '../features/kubernetes/network-policy/index.js';
-import { startMembership, startRejoining } from '../features/membership/index.js';
-import { startMulticast } from '../features/multicast/index.js';
+} from '../features/kubernetes/network-policy/index.ts';
+import { startMembership, startRejoining } from '../features/membership/index.ts';
+import { startMulticast } from '../features/multicast/index.ts';
 import {
   listNonClients,
   loadPublications,
   startPublications,
-} from '../features/publications/index.js';
-import type { HostContext, MeshContext } from '../host/context.js';
-import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.js';
-import type { ResetReply } from '../lib/api/router-client.js';
-import type { RunningSettings } from '../lib/api/settings-endpoint.js';
-import { setEd25519Backend } from '../lib/core/crypto/host-key.js';
-import { formatPeerName } from '../lib/core/peer-name.js';
-import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.js';
-import { CniService, cniStoreSection } from '../workloads/cni/index.js';
+} from '../features/publications/index.ts';
+import type { HostContext, MeshContext } from '../host/context.ts';
+import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.ts';
+import type { ResetReply } from '../lib/api/router-client.ts';
+import type { RunningSettings } from '../lib/api/settings-endpoint.ts';
+import { setEd25519Backend } from '../lib/core/crypto/host-key.ts';
+import { formatPeerName } from '../lib/core/peer-name.ts';
+import { loadEd25519Backend } from '../lib/sys/crypto/ed25519.ts';
+import { CniService, cniStoreSection } from '../workloads/cni/index.ts';
 import {
   preloadWorkloadModules,
   resolveAllocationRange,
   startRenumbering,
   startWorkloads,
-} from '../workloads/index.js';
-import type { RouterContext } from './context.js';
-import { loadDataPlane } from './data-plane/index.js';
-import { createRouterHttpApi } from './http/index.js';
-import type { IdentityChange } from './peers/change-identity.js';
-import { createMeshContext, startPeerCommands } from './peers/index.js';
-import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-host.js';
-import { createLifecycleRoutes } from './process/http-routes.js';
-import { SystemdNotifier } from './process/systemd-notifier.js';
-import { startReporting } from './report/reporter.js';
-import { RouterTakeOver } from './upgrade/take-over.js';
+} from '../workloads/index.ts';
+import type { RouterContext } from './context.ts';
+import { loadDataPlane } from './data-plane/index.ts';
+import { createRouterHttpApi } from './http/index.ts';
+import type { IdentityChange } from './peers/change-identity.ts';
+import { createMeshContext, startPeerCommands } from './peers/index.ts';
+import { createTakeOverChecks, inspectHost, lockAndLoadState } from './prepare-host.ts';
+import { createLifecycleRoutes } from './process/http-routes.ts';
+import { SystemdNotifier } from './process/systemd-notifier.ts';
+import { startReporting } from './report/reporter.ts';
+import { RouterTakeOver } from './upgrade/take-over.ts';
 
 /** The link between an instance and the `Router` that starts, stops and replaces it. */
 export interface Lifecycle {

@@ -3,26 +3,26 @@
  * key. The components are assembled in router-instance.ts.
  */
 import { EventEmitter } from 'node:events';
-import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.js';
-import type { HostContext } from '../host/context.js';
-import type { RunningSettings } from '../lib/api/settings-endpoint.js';
-import type { Env } from '../lib/core/env.js';
-import { errorText, WeaveError } from '../lib/core/errors.js';
-import { Scheduler } from '../lib/core/io/scheduler.js';
-import { Scope } from '../lib/core/scope.js';
-import type { RouterContext } from './context.js';
-import type { LoadedConfig, RouterConfig } from './options/router-config.js';
+import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.ts';
+import type { HostContext } from '../host/context.ts';
+import type { RunningSettings } from '../lib/api/settings-endpoint.ts';
+import type { Env } from '../lib/core/env.ts';
+import { errorText, WeaveError } from '../lib/core/errors.ts';
+import { Scheduler } from '../lib/core/io/scheduler.ts';
+import { Scope } from '../lib/core/scope.ts';
+import type { RouterContext } from './context.ts';
+import type { LoadedConfig, RouterConfig } from './options/router-config.ts';
 import {
   createPeerNameConflictError,
   discardHostKey,
   type IdentityChange,
   replacePeerIdentity,
-} from './peers/change-identity.js';
-import { rankSupportedCiphers } from './process/supported-ciphers.js';
-import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.js';
-import { formatResetCommand } from './state/format-reset-command.js';
-import { StateStore } from './state/state-store.js';
-import { Linger } from './upgrade/lingering-router.js';
+} from './peers/change-identity.ts';
+import { rankSupportedCiphers } from './process/supported-ciphers.ts';
+import { type Lifecycle, type RouterInstance, startInstance } from './router-instance.ts';
+import { formatResetCommand } from './state/format-reset-command.ts';
+import { StateStore } from './state/state-store.ts';
+import { Linger } from './upgrade/lingering-router.ts';
 
 /** What the process provides to the router. */
 interface RouterProcess

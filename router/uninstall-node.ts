@@ -4,12 +4,12 @@
  * router's own firewall rules are removed separately, by `weave reset --force`.
  */
 
-import { uninstallNode } from '../features/kubernetes/index.js';
-import { systemClock } from '../lib/core/clock.js';
-import { errorFields } from '../lib/core/errors.js';
-import { parseStartupAction } from './options/router-config.js';
-import { createLogger } from './process/create-logger.js';
-import { writeToStandardError } from './process/standard-error.js';
+import { uninstallNode } from '../features/kubernetes/index.ts';
+import { systemClock } from '../lib/core/clock.ts';
+import { errorFields } from '../lib/core/errors.ts';
+import { parseStartupAction } from './options/router-config.ts';
+import { createLogger } from './process/create-logger.ts';
+import { writeToStandardError } from './process/standard-error.ts';
 
 const log = createLogger(
   { level: 'info', format: 'text' },

@@ -9,7 +9,7 @@ import { copyFileSync, readFileSync } from 'node:fs';
 import { isBuiltin } from 'node:module';
 import { dirname, join } from 'node:path';
 import { type BuildOptions, build, type Plugin, stop } from 'esbuild';
-import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.js';
+import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.ts';
 
 const dist = dirname(import.meta.dirname);
 const root = dirname(dist);

@@ -5,17 +5,17 @@
  *   in-memory port ── host1 ── TCP and UDP on 127.0.0.1 ── host2 ── in-memory port
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { startPeer } from '../bench/micro/start-peer.js';
-import { systemClock } from '../lib/core/clock.js';
+import { startPeer } from '../bench/micro/start-peer.ts';
+import { systemClock } from '../lib/core/clock.ts';
 import {
   generateNetworkPassword,
   parseNetworkPassword,
-} from '../lib/core/crypto/network-password.js';
-import { errorText } from '../lib/core/errors.js';
-import { formatMac } from '../lib/core/mac.js';
-import type { PeerName } from '../lib/core/peer-name.js';
-import { systemRandom } from '../lib/sys/random.js';
-import { resolveTarget } from '../mesh/io/resolve-target.js';
+} from '../lib/core/crypto/network-password.ts';
+import { errorText } from '../lib/core/errors.ts';
+import { formatMac } from '../lib/core/mac.ts';
+import type { PeerName } from '../lib/core/peer-name.ts';
+import { systemRandom } from '../lib/sys/random.ts';
+import { resolveTarget } from '../mesh/io/resolve-target.ts';
 
 const LOOPBACK = '127.0.0.1';
 const STEP_TIMEOUT_MS = 30_000;

@@ -26,10 +26,10 @@ import { type AddressInfo, connect, type Server } from 'node:net';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { createHttpTransport } from '../lib/api/io/http-transport.js';
-import { RouterClient } from '../lib/api/router-client.js';
-import { generateNetworkPassword } from '../lib/core/crypto/network-password.js';
-import { errorText } from '../lib/core/errors.js';
+import { createHttpTransport } from '../lib/api/io/http-transport.ts';
+import { RouterClient } from '../lib/api/router-client.ts';
+import { generateNetworkPassword } from '../lib/core/crypto/network-password.ts';
+import { errorText } from '../lib/core/errors.ts';
 
 const dist = dirname(import.meta.dirname);
 const CONNECT_TIMEOUT_MS = 60_000;

@@ -14,17 +14,17 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { buildRepository } from '../deploy/package/apt-dnf-repository.js';
+import { buildRepository } from '../deploy/package/apt-dnf-repository.ts';
 import {
   buildReleaseManifest,
   extractReleaseNotes,
   packHelmChart,
   RELEASE_PUBLIC_KEY_FILE,
   toAssetName,
-} from '../deploy/package/release-files.js';
-import { errorText } from '../lib/core/errors.js';
-import { parseProgramOptions } from '../lib/core/io/developer-tools.js';
-import { sh } from '../lib/core/shell.js';
+} from '../deploy/package/release-files.ts';
+import { errorText } from '../lib/core/errors.ts';
+import { parseProgramOptions } from '../lib/core/io/developer-tools.ts';
+import { sh } from '../lib/core/shell.ts';
 
 const dist = dirname(import.meta.dirname);
 const root = dirname(dist);

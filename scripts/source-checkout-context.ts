@@ -1,16 +1,16 @@
 /** Runs `weave` commands for `npm start` and `npm stop`. */
 
 import { realpathSync } from 'node:fs';
-import { type CommandContext, toFailureOrRethrow } from '../cli/command-interface.js';
-import { createHostActions } from '../cli/io/create-host-actions.js';
-import { isClone } from '../cli/io/installation-origin.js';
-import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.js';
-import { createHttpTransport } from '../lib/api/io/http-transport.js';
-import { PACKAGE_HOME } from '../lib/api/io/service-unit.js';
-import { listCandidateApiAddresses } from '../lib/api/router-address.js';
-import { RouterClient } from '../lib/api/router-client.js';
-import { readOrNull } from '../lib/core/io/tolerant-read.js';
-import { trimVariables } from '../lib/core/pasted-text.js';
+import { type CommandContext, toFailureOrRethrow } from '../cli/command-interface.ts';
+import { createHostActions } from '../cli/io/create-host-actions.ts';
+import { isClone } from '../cli/io/installation-origin.ts';
+import { CLONE_PROGRAM_PATH, withProgramPath } from '../cli/source-checkout-program-path.ts';
+import { createHttpTransport } from '../lib/api/io/http-transport.ts';
+import { PACKAGE_HOME } from '../lib/api/io/service-unit.ts';
+import { listCandidateApiAddresses } from '../lib/api/router-address.ts';
+import { RouterClient } from '../lib/api/router-client.ts';
+import { readOrNull } from '../lib/core/io/tolerant-read.ts';
+import { trimVariables } from '../lib/core/pasted-text.ts';
 
 /** Makes suggested commands use the program that the user has, unless `weave` is installed. */
 function adaptAdvice(text: string): string {

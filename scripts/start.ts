@@ -5,23 +5,23 @@
  */
 
 import { hostname } from 'node:os';
-import { waitForFirstPeerConnection } from '../cli/after-launch.js';
-import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
-import { dispatchCommand } from '../cli/command-line-parser.js';
-import { COMMANDS } from '../cli/command-list.js';
-import { launchRouter } from '../cli/commands/launch.js';
-import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.js';
-import { readConfiguredDbPrefix } from '../cli/io/configured-db-prefix.js';
-import { explainAddingHosts, inviteFirstHost } from '../cli/request-join-invitation.js';
-import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.js';
-import { installService } from '../deploy/package/source-installation.js';
-import { readKnownPasswords } from '../lib/api/join/io/join-files.js';
-import { joinHostPort } from '../lib/core/ip.js';
-import { formatProblem } from '../lib/core/problem.js';
-import { readEarlierNetwork } from '../router/options/earlier-network.js';
-import { readLocalFile } from '../router/options/read-local-file.js';
-import { parseStartupAction } from '../router/options/router-config.js';
-import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
+import { waitForFirstPeerConnection } from '../cli/after-launch.ts';
+import { CliCommandError, EXIT_CODES } from '../cli/command-interface.ts';
+import { dispatchCommand } from '../cli/command-line-parser.ts';
+import { COMMANDS } from '../cli/command-list.ts';
+import { launchRouter } from '../cli/commands/launch.ts';
+import { waitAndDescribeOverlayAddress } from '../cli/describe-overlay-address.ts';
+import { readConfiguredDbPrefix } from '../cli/io/configured-db-prefix.ts';
+import { explainAddingHosts, inviteFirstHost } from '../cli/request-join-invitation.ts';
+import { findOptionValue, isSwitchOn, removeOptionFromArgs } from '../cli/router-arguments.ts';
+import { installService } from '../deploy/package/source-installation.ts';
+import { readKnownPasswords } from '../lib/api/join/io/join-files.ts';
+import { joinHostPort } from '../lib/core/ip.ts';
+import { formatProblem } from '../lib/core/problem.ts';
+import { readEarlierNetwork } from '../router/options/earlier-network.ts';
+import { readLocalFile } from '../router/options/read-local-file.ts';
+import { parseStartupAction } from '../router/options/router-config.ts';
+import { createSourceCheckoutContext, runMain } from './source-checkout-context.ts';
 
 const CONNECT_TIMEOUT_MS = 5_000;
 

@@ -6,16 +6,16 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { CliCommandError, EXIT_CODES } from '../cli/command-interface.js';
-import { dispatchCommand } from '../cli/command-line-parser.js';
-import { confirmAdminLoss } from '../cli/commands/confirm-admin-loss.js';
-import { reset, stop } from '../cli/commands/stop.js';
-import { splitOverride } from '../cli/io/compose-override.js';
-import { comesFromClone, isClone } from '../cli/io/installation-origin.js';
-import { linkFiles } from '../deploy/package/link-files.js';
-import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.js';
-import { DockerEngineClient } from '../features/docker/engine-client.js';
-import { removeNetworks } from '../features/docker/remove-networks.js';
+import { CliCommandError, EXIT_CODES } from '../cli/command-interface.ts';
+import { dispatchCommand } from '../cli/command-line-parser.ts';
+import { confirmAdminLoss } from '../cli/commands/confirm-admin-loss.ts';
+import { reset, stop } from '../cli/commands/stop.ts';
+import { splitOverride } from '../cli/io/compose-override.ts';
+import { comesFromClone, isClone } from '../cli/io/installation-origin.ts';
+import { linkFiles } from '../deploy/package/link-files.ts';
+import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.ts';
+import { DockerEngineClient } from '../features/docker/engine-client.ts';
+import { removeNetworks } from '../features/docker/remove-networks.ts';
 import {
   COMPOSE_MARKER_DIR,
   DEFAULT_CNI_SPOOL_DIR,
@@ -25,12 +25,12 @@ import {
   DEFAULT_SOCKET_PATH,
   DOCKER_PLUGIN_SOCKET_PATHS,
   StateFileName,
-} from '../lib/api/host-resource-names.js';
-import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.js';
-import { errorCode } from '../lib/core/errors.js';
-import { sh } from '../lib/core/shell.js';
-import { createSourceCheckoutContext, runMain } from './source-checkout-context.js';
+} from '../lib/api/host-resource-names.ts';
+import { readServiceUnit, SERVICE_UNIT } from '../lib/api/io/service-unit.ts';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../lib/core/containers.ts';
+import { errorCode } from '../lib/core/errors.ts';
+import { sh } from '../lib/core/shell.ts';
+import { createSourceCheckoutContext, runMain } from './source-checkout-context.ts';
 
 const isUninstall = process.argv[2] === 'uninstall';
 const args = isUninstall ? ['--purge', ...process.argv.slice(3)] : process.argv.slice(2);

@@ -12,7 +12,7 @@ import {
   getCodeCachePath,
   runBundle,
   withoutCompilationCache,
-} from '../lib/core/io/code-cache.js';
+} from '../lib/core/io/code-cache.ts';
 
 const [path = ''] = process.argv.splice(2, 1);
 for (const name of readdirSync(dirname(path)))

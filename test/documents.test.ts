@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../lib/api/host-resource-names.js';
-import { REFERENCE_PAGES } from '../scripts/reference/pages.js';
-import { projectRoot } from './support/vectors.js';
+import { StateFileName } from '../lib/api/host-resource-names.ts';
+import { REFERENCE_PAGES } from '../scripts/reference/pages.ts';
+import { projectRoot } from './support/vectors.ts';
 
 const IGNORED_DIRECTORIES = new Set(['node_modules', 'dist', 'dist-packages', '.git', '.tmp']);
 

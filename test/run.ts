@@ -6,9 +6,9 @@
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runner/attempts.js';
-import { explore } from './runner/explore.js';
-import { isolation } from './runner/isolation.js';
+import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runner/attempts.ts';
+import { explore } from './runner/explore.ts';
+import { isolation } from './runner/isolation.ts';
 import {
   compiledTestPath,
   declaredTools,
@@ -16,17 +16,17 @@ import {
   STAGES,
   selectFiles,
   type TestJob,
-} from './runner/plan.js';
-import { describeResult, describeTotals, listExceptions, listIncomplete } from './runner/report.js';
-import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.js';
-import { SavedRun } from './runner/saved-run.js';
-import { sharedProcessSource } from './runner/shared-process.js';
-import { prepareTestProcesses, runTestFile } from './runner/test-file.js';
-import { requirePrograms } from './support/cluster/programs.js';
-import { defaultEngineName, type EngineName, findEngine } from './support/lab/docker-engines.js';
-import { UNDERLAY_VARIABLE } from './support/lab/underlay.js';
-import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.js';
-import { projectRoot } from './support/vectors.js';
+} from './runner/plan.ts';
+import { describeResult, describeTotals, listExceptions, listIncomplete } from './runner/report.ts';
+import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.ts';
+import { SavedRun } from './runner/saved-run.ts';
+import { sharedProcessSource } from './runner/shared-process.ts';
+import { prepareTestProcesses, runTestFile } from './runner/test-file.ts';
+import { requirePrograms } from './support/cluster/programs.ts';
+import { defaultEngineName, type EngineName, findEngine } from './support/lab/docker-engines.ts';
+import { UNDERLAY_VARIABLE } from './support/lab/underlay.ts';
+import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.ts';
+import { projectRoot } from './support/vectors.ts';
 
 const ISOLATION_NOTES = {
   root: '',

@@ -6,9 +6,9 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { mayImport } from './import-rules.js';
-import { findUnquotedValues } from './support/unquoted-values.js';
-import { projectRoot } from './support/vectors.js';
+import { mayImport } from './import-rules.ts';
+import { findUnquotedValues } from './support/unquoted-values.ts';
+import { projectRoot } from './support/vectors.ts';
 
 const GENERATED_DIRECTORIES = ['node_modules', 'dist', 'dist-packages'];
 const MAX_COLUMNS = 100;

@@ -5,21 +5,21 @@
  *    address and interface (addresses/address-assigner.ts) ─> registry ─> DNS ─> gateway ─> disk
  */
 import { isDeepStrictEqual } from 'node:util';
-import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
-import type { IpamRequestOptions } from '../ipam/io/ipam-client.js';
-import { parseCniAttachmentId } from '../lib/api/cni-endpoint.js';
-import type { BaseContext } from '../lib/api/router-context.js';
+import { EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.ts';
+import type { IpamRequestOptions } from '../ipam/io/ipam-client.ts';
+import { parseCniAttachmentId } from '../lib/api/cni-endpoint.ts';
+import type { BaseContext } from '../lib/api/router-context.ts';
 import type {
   AddressesReply,
   EtcHostsSpec,
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../lib/api/workload-endpoints.js';
-import { isContainerId } from '../lib/core/containers.js';
-import { errorCode, errorFields, RequestError } from '../lib/core/errors.js';
-import { addHostsFileEntries } from '../lib/core/etc-hosts/container-entries.js';
-import { findContainerHostsFile } from '../lib/core/etc-hosts/io/container-hosts-file.js';
-import { singleFlight } from '../lib/core/io/waiting.js';
+} from '../lib/api/workload-endpoints.ts';
+import { isContainerId } from '../lib/core/containers.ts';
+import { errorCode, errorFields, RequestError } from '../lib/core/errors.ts';
+import { addHostsFileEntries } from '../lib/core/etc-hosts/container-entries.ts';
+import { findContainerHostsFile } from '../lib/core/etc-hosts/io/container-hosts-file.ts';
+import { singleFlight } from '../lib/core/io/waiting.ts';
 import {
   type Cidr,
   cidrContains,
@@ -27,22 +27,22 @@ import {
   networkOf,
   parseCidr,
   stripPrefixLength,
-} from '../lib/core/ip.js';
-import { formatMac } from '../lib/core/mac.js';
-import { formatProblem } from '../lib/core/problem.js';
+} from '../lib/core/ip.ts';
+import { formatMac } from '../lib/core/mac.ts';
+import { formatProblem } from '../lib/core/problem.ts';
 import {
   AddressAssigner,
   type AttachOptions,
   type ExposeOptions,
   parseAddressArguments,
-} from './addresses/address-assigner.js';
-import type { AddressContext } from './addresses/address-service.js';
-import type { NameService } from './names/name-service.js';
-import { sendContainerEngineRequest } from './registry/container-engine-api.js';
-import { DEFAULT_ROUTES } from './registry/desired-network-config.js';
-import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.js';
-import type { AttachSpec } from './registry/workload-registry.js';
-import type { VmService } from './vms/vm-service.js';
+} from './addresses/address-assigner.ts';
+import type { AddressContext } from './addresses/address-service.ts';
+import type { NameService } from './names/name-service.ts';
+import { sendContainerEngineRequest } from './registry/container-engine-api.ts';
+import { DEFAULT_ROUTES } from './registry/desired-network-config.ts';
+import { describeMissingGateway, WorkloadReconciler } from './registry/reconciler.ts';
+import type { AttachSpec } from './registry/workload-registry.ts';
+import type { VmService } from './vms/vm-service.ts';
 
 /**
  * How long an attach waits for this host to be allocated an overlay address. The workload needs

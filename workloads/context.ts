@@ -1,16 +1,16 @@
 /** The services that the workloads layer adds to the router's context. */
-import type { MeshContext } from '../host/context.js';
-import type { AddressService } from './addresses/address-service.js';
-import type { ArpAddressProber } from './addresses/arp-address-prober.js';
-import type { AttachService } from './attach-service.js';
-import type { ContainerDirectory } from './containers/container-directory.js';
-import type { LocalContainerTracker } from './containers/local-container-tracker.js';
-import type { NameService } from './names/name-service.js';
-import type { WorkloadRegistryRunner } from './registry/registry-runner.js';
-import type { WorkloadConnector } from './registry/workload-connector.js';
-import type { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
-import type { WorkloadStore } from './registry/workload-store.js';
-import type { VmService } from './vms/vm-service.js';
+import type { MeshContext } from '../host/context.ts';
+import type { AddressService } from './addresses/address-service.ts';
+import type { ArpAddressProber } from './addresses/arp-address-prober.ts';
+import type { AttachService } from './attach-service.ts';
+import type { ContainerDirectory } from './containers/container-directory.ts';
+import type { LocalContainerTracker } from './containers/local-container-tracker.ts';
+import type { NameService } from './names/name-service.ts';
+import type { WorkloadRegistryRunner } from './registry/registry-runner.ts';
+import type { WorkloadConnector } from './registry/workload-connector.ts';
+import type { WorkloadInterfaceManager } from './registry/workload-interface-manager.ts';
+import type { WorkloadStore } from './registry/workload-store.ts';
+import type { VmService } from './vms/vm-service.ts';
 
 /** The complete context, which the features receive. */
 export type FeatureContext<Config = unknown, State = unknown> = MeshContext<Config, State> &

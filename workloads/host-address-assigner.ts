@@ -5,19 +5,19 @@
  * because allocation may have to wait for other hosts.
  */
 import { isIPv4 } from 'node:net';
-import { parseNameServers } from '../dns/resolv-conf.js';
-import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
-import type { IpamStatus } from '../ipam/allocator-types.js';
-import { cidrSize } from '../ipam/space/address-range.js';
-import { errorCode, errorText } from '../lib/core/errors.js';
-import { readSocketsOrNone, type SocketEntry, SocketState } from '../lib/core/io/socket-table.js';
-import { readTextOrNull } from '../lib/core/io/tolerant-read.js';
-import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../lib/core/ip.js';
-import { formatProblem, type Problem } from '../lib/core/problem.js';
-import type { AddressService } from './addresses/address-service.js';
-import type { FeatureContext } from './context.js';
-import { NO_HOST_ADDRESS } from './problems.js';
-import type { WorkloadsState } from './state.js';
+import { parseNameServers } from '../dns/resolv-conf.ts';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.ts';
+import type { IpamStatus } from '../ipam/allocator-types.ts';
+import { cidrSize } from '../ipam/space/address-range.ts';
+import { errorCode, errorText } from '../lib/core/errors.ts';
+import { readSocketsOrNone, type SocketEntry, SocketState } from '../lib/core/io/socket-table.ts';
+import { readTextOrNull } from '../lib/core/io/tolerant-read.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../lib/core/ip.ts';
+import { formatProblem, type Problem } from '../lib/core/problem.ts';
+import type { AddressService } from './addresses/address-service.ts';
+import type { FeatureContext } from './context.ts';
+import { NO_HOST_ADDRESS } from './problems.ts';
+import type { WorkloadsState } from './state.ts';
 
 /** Resolver configuration files. systemd-resolved lists its upstream servers in the second file. */
 const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];

@@ -4,29 +4,29 @@
  */
 
 import * as z from 'zod';
-import { ApiPath } from '../lib/api/http-paths.js';
+import { ApiPath } from '../lib/api/http-paths.ts';
 import {
   MAX_ADDRESSES_PER_REQUEST,
   MAX_ATTACH_TARGET_LENGTH,
   MAX_DNS_NAMES_PER_REQUEST,
-} from '../lib/api/transport.js';
-import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../lib/api/workload-endpoints.js';
-import { parseHostName } from '../lib/core/domain-name.js';
-import { errorText, RequestError } from '../lib/core/errors.js';
+} from '../lib/api/transport.ts';
+import { ADDRESS_SPEC_PATTERN, WorkloadEndpoints } from '../lib/api/workload-endpoints.ts';
+import { parseHostName } from '../lib/core/domain-name.ts';
+import { errorText, RequestError } from '../lib/core/errors.ts';
 import {
   createGetRoute,
   createPostRoute,
   parseBooleanParameter,
   type Route,
   sendText,
-} from '../lib/core/http/io/route-helpers.js';
-import { formatCidr } from '../lib/core/ip.js';
-import type { Problem } from '../lib/core/problem.js';
-import { createIpamApiRoutes, parseCidrParameter } from './addresses/http-routes.js';
-import type { AttachService } from './attach-service.js';
-import type { FeatureContext } from './context.js';
-import { createDnsNameRoutes } from './names/http-routes.js';
-import { EXPECTED_TARGET } from './registry/workload-interface-manager.js';
+} from '../lib/core/http/io/route-helpers.ts';
+import { formatCidr } from '../lib/core/ip.ts';
+import type { Problem } from '../lib/core/problem.ts';
+import { createIpamApiRoutes, parseCidrParameter } from './addresses/http-routes.ts';
+import type { AttachService } from './attach-service.ts';
+import type { FeatureContext } from './context.ts';
+import { createDnsNameRoutes } from './names/http-routes.ts';
+import { EXPECTED_TARGET } from './registry/workload-interface-manager.ts';
 
 const EXPECTED =
   'expected an address with a prefix length (10.2.1.5/24), net:default or net:10.2.1.0/24';

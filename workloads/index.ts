@@ -7,42 +7,42 @@
  * which in turn needs `serve` to reattach containers.
  */
 
-import type { MeshContext } from '../host/context.js';
-import type { Cidr } from '../lib/core/ip.js';
-import { AddressService } from './addresses/address-service.js';
-import { ArpAddressProber } from './addresses/arp-address-prober.js';
-import { registerIpamMetrics } from './addresses/ipam-report.js';
-import type { IpamConfig } from './addresses/options.js';
-import { AttachService } from './attach-service.js';
-import { ContainerDirectory } from './containers/container-directory.js';
-import { LocalContainerTracker } from './containers/local-container-tracker.js';
-import { registerContainerMetrics } from './containers/metrics.js';
-import { HostAddressAssigner } from './host-address-assigner.js';
-import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.js';
-import { registerDnsMetrics } from './names/dns-report.js';
-import type { WorkloadRules } from './names/name-service.js';
-import type { DnsConfig } from './names/options.js';
-import type { WorkloadsConfig } from './options.js';
-import { inspectContainer } from './registry/container-inspector.js';
-import { trackLostSettings, WorkloadRegistryRunner } from './registry/registry-runner.js';
-import { WorkloadConnector } from './registry/workload-connector.js';
-import { WorkloadInterfaceManager } from './registry/workload-interface-manager.js';
-import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.js';
-import type { WorkloadsState } from './state.js';
-import { DhcpService } from './vms/dhcp-service.js';
+import type { MeshContext } from '../host/context.ts';
+import type { Cidr } from '../lib/core/ip.ts';
+import { AddressService } from './addresses/address-service.ts';
+import { ArpAddressProber } from './addresses/arp-address-prober.ts';
+import { registerIpamMetrics } from './addresses/ipam-report.ts';
+import type { IpamConfig } from './addresses/options.ts';
+import { AttachService } from './attach-service.ts';
+import { ContainerDirectory } from './containers/container-directory.ts';
+import { LocalContainerTracker } from './containers/local-container-tracker.ts';
+import { registerContainerMetrics } from './containers/metrics.ts';
+import { HostAddressAssigner } from './host-address-assigner.ts';
+import { createVmCheckRoute, createWorkloadApiRoutes } from './http-routes.ts';
+import { registerDnsMetrics } from './names/dns-report.ts';
+import type { WorkloadRules } from './names/name-service.ts';
+import type { DnsConfig } from './names/options.ts';
+import type { WorkloadsConfig } from './options.ts';
+import { inspectContainer } from './registry/container-inspector.ts';
+import { trackLostSettings, WorkloadRegistryRunner } from './registry/registry-runner.ts';
+import { WorkloadConnector } from './registry/workload-connector.ts';
+import { WorkloadInterfaceManager } from './registry/workload-interface-manager.ts';
+import { WorkloadStore, type WorkloadStoreSectionSpec } from './registry/workload-store.ts';
+import type { WorkloadsState } from './state.ts';
+import { DhcpService } from './vms/dhcp-service.ts';
 import {
   answerOversizedPackets,
   type BridgeLoopListener,
   watchForBridgeLoops,
-} from './vms/external-ports.js';
-import { checkVmPorts } from './vms/vm-port-check.js';
-import { VmService } from './vms/vm-service.js';
-import { buildWorkloadsReport } from './workloads-report.js';
+} from './vms/external-ports.ts';
+import { checkVmPorts } from './vms/vm-port-check.ts';
+import { VmService } from './vms/vm-service.ts';
+import { buildWorkloadsReport } from './workloads-report.ts';
 
-export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocation-range.js';
-export { IpamFileStore } from './addresses/ipam-store.js';
-export { createContainerEngines } from './registry/container-inspector.js';
-export { startRenumbering } from './workload-renumberer.js';
+export { checkRangeOverlap, resolveAllocationRange } from './addresses/allocation-range.ts';
+export { IpamFileStore } from './addresses/ipam-store.ts';
+export { createContainerEngines } from './registry/container-inspector.ts';
+export { startRenumbering } from './workload-renumberer.ts';
 
 interface Config extends WorkloadsConfig {
   /** The configuration of the allocator, or null if it is disabled. */
@@ -62,7 +62,7 @@ interface OtherFeatures {
  * it does not prolong the pause in traffic.
  */
 export const preloadWorkloadModules = async ({ dns }: Config) =>
-  dns && (await import('./names/name-service.js'));
+  dns && (await import('./names/name-service.ts'));
 
 export async function startWorkloads(
   meshContext: MeshContext<Config, WorkloadsState>,

@@ -3,8 +3,8 @@
  * addresses/options.ts and names/options.ts.
  */
 
-import { bridgeOptions, ipv6RouterOptions } from '../host/options.js';
-import { flagOption, type ParsedOptions } from '../lib/core/option-spec.js';
+import { bridgeOptions, ipv6RouterOptions } from '../host/options.ts';
+import { flagOption, type ParsedOptions } from '../lib/core/option-spec.ts';
 
 export const workloadOptions = {
   ...bridgeOptions,

@@ -1,5 +1,5 @@
 /** The kinds of problems of workloads and their addresses. See also names/ and vms/. */
-import { defineWarning } from '../lib/core/problem.js';
+import { defineWarning } from '../lib/core/problem.ts';
 
 export const RANGE_IGNORED = defineWarning('range-ignored', {
   meaning: 'A changed allocation range is ignored, because workloads still use the previous one.',

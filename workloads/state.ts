@@ -1,7 +1,7 @@
 /** The section of `state.json` that records the IPAM allocation range. */
 import * as z from 'zod';
-import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
-import { parseCidr } from '../lib/core/ip.js';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.ts';
+import { parseCidr } from '../lib/core/ip.ts';
 
 export const storedIpamRangeSchema = z.object({
   /** The allocation range in effect. See `resolveEffectiveIpamConfig`. */

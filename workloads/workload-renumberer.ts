@@ -9,17 +9,17 @@
  *    attached workload   Its DNS names move to a new address, and the old address is removed.
  *    no known interface  The address is left alone, and both hosts report any conflict.
  */
-import type { AttachedWorkload } from '../host/linux/link-state.js';
-import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.js';
-import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.js';
-import { CNI_ATTACHMENT_ID_PREFIX } from '../lib/api/cni-endpoint.js';
-import { errorCode, errorFields, errorText } from '../lib/core/errors.js';
-import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../lib/core/ip.js';
-import { formatIpv4 } from '../lib/core/numeric-ipv4.js';
-import type { Renumberer } from './addresses/address-service.js';
-import type { FeatureContext } from './context.js';
-import { RENUMBERED } from './problems.js';
-import { subnetArgument } from './registry/workload-registry.js';
+import type { AttachedWorkload } from '../host/linux/link-state.ts';
+import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.ts';
+import { type AddressInPeerRangeStatus, EXPOSED_HOST_OWNER_ID } from '../ipam/allocator-types.ts';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../lib/api/cni-endpoint.ts';
+import { errorCode, errorFields, errorText } from '../lib/core/errors.ts';
+import { formatCidr, type Ip, parseCidr, stripPrefixLength } from '../lib/core/ip.ts';
+import { formatIpv4 } from '../lib/core/numeric-ipv4.ts';
+import type { Renumberer } from './addresses/address-service.ts';
+import type { FeatureContext } from './context.ts';
+import { RENUMBERED } from './problems.ts';
+import { subnetArgument } from './registry/workload-registry.ts';
 
 /**
  * How long to wait for a replacement address. If none is allocated in time, the conflicting address

@@ -1,17 +1,17 @@
 /** Builds the section of the report that covers addresses, names and virtual machines. */
 
-import type { ReportSection } from '../lib/api/router-feature.js';
-import type { ContainerReport } from '../lib/api/status-report.js';
-import { parseCidr } from '../lib/core/ip.js';
-import { formatPeerName } from '../lib/core/peer-name.js';
-import { escapeUnprintable } from '../lib/core/untrusted-text.js';
-import { buildIpamReport } from './addresses/ipam-report.js';
-import type { ListedContainer } from './containers/container-directory.js';
-import type { FeatureContext } from './context.js';
-import type { HostAddressAssigner } from './host-address-assigner.js';
-import { buildDnsReport } from './names/dns-report.js';
-import type { DhcpService } from './vms/dhcp-service.js';
-import { findVmPortProblems } from './vms/vm-port-check.js';
+import type { ReportSection } from '../lib/api/router-feature.ts';
+import type { ContainerReport } from '../lib/api/status-report.ts';
+import { parseCidr } from '../lib/core/ip.ts';
+import { formatPeerName } from '../lib/core/peer-name.ts';
+import { escapeUnprintable } from '../lib/core/untrusted-text.ts';
+import { buildIpamReport } from './addresses/ipam-report.ts';
+import type { ListedContainer } from './containers/container-directory.ts';
+import type { FeatureContext } from './context.ts';
+import type { HostAddressAssigner } from './host-address-assigner.ts';
+import { buildDnsReport } from './names/dns-report.ts';
+import type { DhcpService } from './vms/dhcp-service.ts';
+import { findVmPortProblems } from './vms/vm-port-check.ts';
 
 export function buildWorkloadsReport(
   context: FeatureContext,

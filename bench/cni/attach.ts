@@ -11,20 +11,20 @@
 import { existsSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { WEAVE_NET } from '../../test/support/lab/cni.js';
-import type { Host } from '../../test/support/lab/host.js';
-import { Lab } from '../../test/support/lab/lab.js';
-import { PolicyRouters } from '../../test/support/policies/kernel/routers.js';
-import { describeMachine, formatMachineSummary } from '../machine.js';
-import { median, percentile } from '../report/statistics.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { WEAVE_NET } from '../../test/support/lab/cni.ts';
+import type { Host } from '../../test/support/lab/host.ts';
+import { Lab } from '../../test/support/lab/lab.ts';
+import { PolicyRouters } from '../../test/support/policies/kernel/routers.ts';
+import { describeMachine, formatMachineSummary } from '../machine.ts';
+import { median, percentile } from '../report/statistics.ts';
 import type {
   CniCallTiming,
   CniDriverInput,
   CniDriverOutput,
   CniPluginUnderTest,
-} from './driver.js';
-import { measureTimeToReady } from './ready.js';
+} from './driver.ts';
+import { measureTimeToReady } from './ready.ts';
 
 const here = dirname(fileURLToPath(import.meta.url));
 const REFERENCE = '/usr/lib/cni';

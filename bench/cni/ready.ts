@@ -6,13 +6,13 @@
  *                 └─ node-2   the reference `bridge` and `host-local` plugins, without masquerading
  */
 import { readFileSync } from 'node:fs';
-import { Cluster, manifestText } from '../../test/support/cluster/cluster.js';
-import { BUSYBOX_IMAGE } from '../../test/support/cluster/images.js';
-import type { ClusterNode } from '../../test/support/cluster/node.js';
-import { installOtherNetwork } from '../../test/support/cluster/other-network.js';
-import { requirePrograms } from '../../test/support/cluster/programs.js';
-import type { Lab } from '../../test/support/lab/lab.js';
-import { holdFor, waitFor } from '../../test/support/wait.js';
+import { Cluster, manifestText } from '../../test/support/cluster/cluster.ts';
+import { BUSYBOX_IMAGE } from '../../test/support/cluster/images.ts';
+import type { ClusterNode } from '../../test/support/cluster/node.ts';
+import { installOtherNetwork } from '../../test/support/cluster/other-network.ts';
+import { requirePrograms } from '../../test/support/cluster/programs.ts';
+import type { Lab } from '../../test/support/lab/lab.ts';
+import { holdFor, waitFor } from '../../test/support/wait.ts';
 
 const LIMIT_MS = 120_000;
 /** How long the kubelet keeps working on deleted pods after their interfaces have gone. */

@@ -5,11 +5,11 @@
  *   npm run soak -- churn [--minutes 60]
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import type { Host } from '../../test/support/lab/host.js';
-import { readProcessMemory } from '../measure/processor.js';
-import { median } from '../report/statistics.js';
-import { Pair, pidOf, post, readWrittenBytes } from './pair.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import type { Host } from '../../test/support/lab/host.ts';
+import { readProcessMemory } from '../measure/processor.ts';
+import { median } from '../report/statistics.ts';
+import { Pair, pidOf, post, readWrittenBytes } from './pair.ts';
 
 const LIVE_WORKLOADS = 15;
 const PAUSE_MS = 1000;

@@ -2,11 +2,11 @@
 import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { Host } from '../../test/support/lab/host.js';
-import { Lab } from '../../test/support/lab/lab.js';
-import { demoteOtherAdmins, startNamed } from '../../test/support/lab/named-hosts.js';
-import { switchedHosts } from '../../test/support/lab/topologies.js';
-import { measureCpuPercent } from '../measure/processor.js';
+import type { Host } from '../../test/support/lab/host.ts';
+import { Lab } from '../../test/support/lab/lab.ts';
+import { demoteOtherAdmins, startNamed } from '../../test/support/lab/named-hosts.ts';
+import { switchedHosts } from '../../test/support/lab/topologies.ts';
+import { measureCpuPercent } from '../measure/processor.ts';
 
 /** Work that a change leaves behind, such as saving a file, has ended after this time. */
 const AFTERMATH_MS = 1500;

@@ -6,17 +6,17 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { Allocator } from '../../ipam/allocator.js';
-import { IpamClient } from '../../ipam/io/ipam-client.js';
-import { IpamRunner } from '../../ipam/io/ipam-runner.js';
-import { readClocks } from '../../ipam/io/stall-detection.js';
-import { systemClock } from '../../lib/core/clock.js';
-import { silentLogger } from '../../lib/core/log.js';
-import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { systemRandom } from '../../lib/sys/random.js';
-import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
-import { median } from '../report/statistics.js';
+import { Allocator } from '../../ipam/allocator.ts';
+import { IpamClient } from '../../ipam/io/ipam-client.ts';
+import { IpamRunner } from '../../ipam/io/ipam-runner.ts';
+import { readClocks } from '../../ipam/io/stall-detection.ts';
+import { systemClock } from '../../lib/core/clock.ts';
+import { silentLogger } from '../../lib/core/log.ts';
+import { parseIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
+import { IpamFileStore } from '../../workloads/addresses/ipam-store.ts';
+import { median } from '../report/statistics.ts';
 
 const UNIVERSE = parseIpv4Cidr('10.32.0.0/12');
 const SIZES = [500, 10_000, 100_000];

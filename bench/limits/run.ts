@@ -8,12 +8,12 @@ import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { DURATIONS_VARIABLE, type Duration } from '../../test/support/durations.js';
-import { projectRoot } from '../../test/support/vectors.js';
-import { alignColumns, formatValue } from '../report/table.js';
-import { TIME_LIMITS } from './time-limits.js';
-import { judgeDurations, type LimitResult } from './verdict.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { DURATIONS_VARIABLE, type Duration } from '../../test/support/durations.ts';
+import { projectRoot } from '../../test/support/vectors.ts';
+import { alignColumns, formatValue } from '../report/table.ts';
+import { TIME_LIMITS } from './time-limits.ts';
+import { judgeDurations, type LimitResult } from './verdict.ts';
 
 function selectFiles(text: string): string[] {
   const matches = Object.entries(TIME_LIMITS).flatMap(([name, { files }]) =>

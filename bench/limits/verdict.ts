@@ -1,6 +1,6 @@
 /** Compares the durations that a test file reported with their limits. */
-import type { Duration } from '../../test/support/durations.js';
-import { TIME_LIMITS, type TimeLimit } from './time-limits.js';
+import type { Duration } from '../../test/support/durations.ts';
+import { TIME_LIMITS, type TimeLimit } from './time-limits.ts';
 
 export interface LimitResult extends TimeLimit {
   readonly name: string;

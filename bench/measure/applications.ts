@@ -5,17 +5,17 @@
 import { symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { findProgram } from '../../lib/core/io/developer-tools.js';
-import type { Lab } from '../../test/support/lab/lab.js';
-import { runSync } from '../../test/support/shell.js';
-import type { BenchMetricValues } from '../sample.js';
-import type { BenchNetwork } from '../setting.js';
-import type { RunningSystemUnderTest } from '../system.js';
-import { measureSparsePings } from './latency.js';
-import { parseIperfUdpDelivered, parseRedisRequestsPerSecond } from './parse.js';
-import { measureCpuPercent } from './processor.js';
-import { measureTcp, waitForTcpListener } from './tcp.js';
-import { measureMulticastLossPercent } from './udp.js';
+import { findProgram } from '../../lib/core/io/developer-tools.ts';
+import type { Lab } from '../../test/support/lab/lab.ts';
+import { runSync } from '../../test/support/shell.ts';
+import type { BenchMetricValues } from '../sample.ts';
+import type { BenchNetwork } from '../setting.ts';
+import type { RunningSystemUnderTest } from '../system.ts';
+import { measureSparsePings } from './latency.ts';
+import { parseIperfUdpDelivered, parseRedisRequestsPerSecond } from './parse.ts';
+import { measureCpuPercent } from './processor.ts';
+import { measureTcp, waitForTcpListener } from './tcp.ts';
+import { measureMulticastLossPercent } from './udp.ts';
 
 /** Runs one test and records its results. A failure is recorded too, and is not thrown. */
 export type StepRunner = (

@@ -2,11 +2,11 @@
  * Measures RTT with ping. It reports the mean RTT of a flood ping, and RTT percentiles from pings
  * that are sent one at a time.
  */
-import type { Lab } from '../../test/support/lab/lab.js';
-import { waitFor } from '../../test/support/wait.js';
-import { median, percentile } from '../report/statistics.js';
-import type { RunningSystemUnderTest } from '../system.js';
-import { type PingSummary, parsePingMeanRttMs, parsePingRttsMs, summarisePings } from './parse.js';
+import type { Lab } from '../../test/support/lab/lab.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { median, percentile } from '../report/statistics.ts';
+import type { RunningSystemUnderTest } from '../system.ts';
+import { type PingSummary, parsePingMeanRttMs, parsePingRttsMs, summarisePings } from './parse.ts';
 
 const FIRST_ANSWER_MS = 20_000;
 const PING_LIMIT_MS = 60_000;

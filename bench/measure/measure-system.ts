@@ -4,27 +4,27 @@
  * tests still run.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorText } from '../../lib/core/errors.js';
-import { type BenchOptions, selectTestDurations, type TestDurations } from '../options.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { type BenchOptions, selectTestDurations, type TestDurations } from '../options.ts';
 import {
   type BenchMetricKey,
   type BenchMetricValues,
   type BenchSample,
   emptyMetricValues,
-} from '../sample.js';
-import { BenchNetwork } from '../setting.js';
-import type { RunningSystemUnderTest, SystemUnderTest } from '../system.js';
-import { runApplicationTests, type StepRunner } from './applications.js';
-import { measureLatency, waitReachable } from './latency.js';
-import { readMeanMemoryMb } from './processor.js';
-import { trackStealTime, waitForIdleCpu } from './quiet.js';
-import { measureTcp, startTcpServer } from './tcp.js';
+} from '../sample.ts';
+import { BenchNetwork } from '../setting.ts';
+import type { RunningSystemUnderTest, SystemUnderTest } from '../system.ts';
+import { runApplicationTests, type StepRunner } from './applications.ts';
+import { measureLatency, waitReachable } from './latency.ts';
+import { readMeanMemoryMb } from './processor.ts';
+import { trackStealTime, waitForIdleCpu } from './quiet.ts';
+import { measureTcp, startTcpServer } from './tcp.ts';
 import {
   computeLargeUdpPayloadBytes,
   measureUdp,
   QUIC_TRAFFIC_PROFILE,
   SMALL_UDP_PAYLOAD_BYTES,
-} from './udp.js';
+} from './udp.ts';
 
 const WARM_UP_SECONDS = 3;
 /** Covers the rest of the routers' first ten seconds, after they have connected. */

@@ -2,7 +2,7 @@
  * Parses the output of iperf3, ping and redis-benchmark, and files in /proc. Sources: iperf3(1),
  * ping(8), proc(5).
  */
-import { percentile } from '../report/statistics.js';
+import { percentile } from '../report/statistics.ts';
 
 /** The result of one iperf3 run. */
 export interface IperfTcpResult {

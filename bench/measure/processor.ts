@@ -8,7 +8,7 @@ import {
   parseCpuBusySeconds,
   parseProcessCpuSeconds,
   parseProcessMemory,
-} from './parse.js';
+} from './parse.ts';
 
 export interface CpuTimeSample {
   /** The CPU time of the whole machine, including iperf3 and unrelated processes. */

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseCpuBusySeconds, parseStealSeconds } from './parse.js';
+import { parseCpuBusySeconds, parseStealSeconds } from './parse.ts';
 
 const WINDOW_MS = 400;
 /** The highest CPU utilisation at which the machine is considered idle. */

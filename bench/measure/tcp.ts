@@ -1,11 +1,11 @@
 /** Measures TCP throughput between two workloads with iperf3, and the CPU time that it uses. */
 import { readFileSync } from 'node:fs';
-import type { BackgroundProcess, Lab } from '../../test/support/lab/lab.js';
-import { waitFor } from '../../test/support/wait.js';
-import { WORKLOAD_MTU } from '../options.js';
-import type { RunningSystemUnderTest } from '../system.js';
-import { hasTcpListenerOnPort, parseIperfTcpResult } from './parse.js';
-import { readCpuTime } from './processor.js';
+import type { BackgroundProcess, Lab } from '../../test/support/lab/lab.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { WORKLOAD_MTU } from '../options.ts';
+import type { RunningSystemUnderTest } from '../system.ts';
+import { hasTcpListenerOnPort, parseIperfTcpResult } from './parse.ts';
+import { readCpuTime } from './processor.ts';
 
 const PORT = 5201;
 const SERVER_DEADLINE_MS = 5_000;

@@ -14,15 +14,15 @@
  * All commands print a JSON report on exit. `count` also prints `ready` once it is listening, and
  * exits when the traffic stops.
  */
-import { parseIp } from '../../lib/core/ip.js';
-import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
-import { checkSyscall, libc } from '../../lib/sys/libc.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
-import { PollSet } from '../../lib/sys/poll.js';
-import { setIntSocketOption } from '../../lib/sys/socket-options.js';
-import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
-import { SendBatch } from '../../lib/sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
+import { parseIp } from '../../lib/core/ip.ts';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.ts';
+import { checkSyscall, libc } from '../../lib/sys/libc.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { PollSet } from '../../lib/sys/poll.ts';
+import { setIntSocketOption } from '../../lib/sys/socket-options.ts';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.ts';
+import { SendBatch } from '../../lib/sys/udp/send-batch.ts';
+import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
 
 const BATCH = 64;
 /** The interval at which a rate-limited sender wakes up to send the datagrams that are due. */

@@ -3,11 +3,11 @@ import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import type { Lab } from '../../test/support/lab/lab.js';
-import { waitFor } from '../../test/support/wait.js';
-import type { RunningSystemUnderTest } from '../system.js';
-import { readCpuTime } from './processor.js';
-import type { UdpReceiverReport, UdpSenderReport } from './udp-agent.js';
+import type { Lab } from '../../test/support/lab/lab.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import type { RunningSystemUnderTest } from '../system.ts';
+import { readCpuTime } from './processor.ts';
+import type { UdpReceiverReport, UdpSenderReport } from './udp-agent.ts';
 
 export const UDP_AGENT_PATH = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
 const READY_DEADLINE_MS = 10_000;

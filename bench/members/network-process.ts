@@ -6,10 +6,10 @@
  *   network-process SIZE ROUTER_NAME ROUTER_IP
  */
 import { createServer } from 'node:net';
-import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
-import { MEMBER_PORT } from './simulated-member.js';
-import { SimulatedNetwork } from './simulated-network.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { parsePeerName } from '../../lib/core/peer-name.ts';
+import { MEMBER_PORT } from './simulated-member.ts';
+import { SimulatedNetwork } from './simulated-network.ts';
 
 const [size, router = '', routerIp = ''] = process.argv.slice(2);
 const network = new SimulatedNetwork({

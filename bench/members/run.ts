@@ -7,11 +7,11 @@
  *   run.js [--members 100,1000,5000] [--skip-idle] [--profile DIRECTORY] [--timeout SECONDS]
  */
 import { resolve } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { alignColumns, formatTargets } from '../report/table.js';
-import { hasRegression } from '../report/verdict.js';
-import { type EventCost, measureRouter } from './measure-router.js';
-import { evaluateMemberTargets } from './targets.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { alignColumns, formatTargets } from '../report/table.ts';
+import { hasRegression } from '../report/verdict.ts';
+import { type EventCost, measureRouter } from './measure-router.ts';
+import { evaluateMemberTargets } from './targets.ts';
 
 const COLUMNS: Readonly<Record<string, (cost: EventCost) => string>> = {
   event: ({ event }) => event,

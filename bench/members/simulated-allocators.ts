@@ -3,7 +3,7 @@
  * ring, because running a real allocator for each member would need quadratic time and memory.
  */
 
-import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/allocator-types.js';
+import { IPAM_CHANNEL, type RingEntry, type RingState } from '../../ipam/allocator-types.ts';
 import {
   decodeIpamState,
   decodeIpamUnicast,
@@ -13,22 +13,22 @@ import {
   type RangeClaim,
   type RangeHandshakeMessage,
   type TakeoverMessage,
-} from '../../ipam/peers/message-codec.js';
-import { IpamSignatures } from '../../ipam/peers/message-signatures.js';
-import { computeRingId, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
-import { IpamGossipUpdate } from '../../ipam/ring-gossip.js';
-import type { AddressRange } from '../../ipam/space/address-range.js';
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
+} from '../../ipam/peers/message-codec.ts';
+import { IpamSignatures } from '../../ipam/peers/message-signatures.ts';
+import { computeRingId, TAKEOVER_VERSION_INCREMENT } from '../../ipam/ring/ring.ts';
+import { IpamGossipUpdate } from '../../ipam/ring-gossip.ts';
+import type { AddressRange } from '../../ipam/space/address-range.ts';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip-channel.ts';
 import {
   ADDRESSES_PER_MEMBER,
   ALLOCATION_RANGE,
   firstAddressOf,
   NAMES_PER_MEMBER,
   type SimulatedMember,
-} from './simulated-member.js';
+} from './simulated-member.ts';
 
 export interface SimulatedAllocatorsDeps {
   readonly router: PeerName;

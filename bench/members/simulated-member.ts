@@ -1,20 +1,20 @@
 /** Defines the identity, addresses, names and signed records of each simulated member. */
 
 import { createHash } from 'node:crypto';
-import { encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
-import { HostKey } from '../../lib/core/crypto/host-key.js';
-import { readPackageVersion } from '../../lib/core/io/package-file.js';
-import type { Ip } from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { encodeNatCandidates } from '../../mesh/pair/nat-candidates.js';
+import { encodeDnsNameEntries } from '../../dns/name-replicator.ts';
+import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.ts';
+import { HostKey } from '../../lib/core/crypto/host-key.ts';
+import { readPackageVersion } from '../../lib/core/io/package-file.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { encodeNatCandidates } from '../../mesh/pair/nat-candidates.ts';
 import {
   HOST_RECORD_TYPE,
   type SignedRecord,
   signRecord,
-} from '../../mesh/records/signed-record.js';
+} from '../../mesh/records/signed-record.ts';
 
 export const MEMBER_UNDERLAY = '198.18.0.0/16';
 export const MEMBER_PORT = 6783;

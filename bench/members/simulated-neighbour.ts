@@ -4,22 +4,22 @@
  * are replaced with channels that all simulated members share.
  */
 import type { Socket } from 'node:net';
-import { systemClock } from '../../lib/core/clock.js';
-import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { GossipMessage } from '../../mesh/control-message.js';
-import { Gossip, type GossipDeps } from '../../mesh/gossip/gossip.js';
+import { systemClock } from '../../lib/core/clock.ts';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { GossipMessage } from '../../mesh/control-message.ts';
+import { Gossip, type GossipDeps } from '../../mesh/gossip/gossip.ts';
 import {
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
   type TopologyGossipSender,
-} from '../../mesh/gossip-channel.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/handshake-features.js';
-import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/link-selector.js';
-import { createBenchmarkMesh } from '../micro/start-peer.js';
-import { ALLOCATION_CIDR, MEMBER_PORT, type SimulatedMember } from './simulated-member.js';
+} from '../../mesh/gossip-channel.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/handshake-features.ts';
+import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/link-selector.ts';
+import { createBenchmarkMesh } from '../micro/start-peer.ts';
+import { ALLOCATION_CIDR, MEMBER_PORT, type SimulatedMember } from './simulated-member.ts';
 
 const READ_BYTES = 8192;
 

@@ -5,24 +5,24 @@
  */
 import type { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { IPAM_CHANNEL } from '../../ipam/allocator-types.js';
-import { systemClock } from '../../lib/core/clock.js';
-import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import { systemRandom } from '../../lib/sys/random.js';
-import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import { hostHolder, tokenHolder } from '../../mesh/members/grants.js';
-import type { JoinGrant } from '../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { encodeTrustRecordList } from '../../mesh/members/trust-record.js';
-import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
-import { RecordStore } from '../../mesh/records/record-store.js';
-import { encodeSignedRecords, type SignedRecord } from '../../mesh/records/signed-record.js';
-import { HashRings } from '../../mesh/topology/link-selector.js';
-import { type PeerLink, PeerTable } from '../../mesh/topology/peer-table.js';
-import { TOPOLOGY_CHANNEL, TopologyChannel } from '../../mesh/topology/topology-channel.js';
-import { encodeCompactTopology } from '../../test/support/topology.js';
-import { SimulatedAllocators } from './simulated-allocators.js';
+import { IPAM_CHANNEL } from '../../ipam/allocator-types.ts';
+import { systemClock } from '../../lib/core/clock.ts';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import { hostHolder, tokenHolder } from '../../mesh/members/grants.ts';
+import type { JoinGrant } from '../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { encodeTrustRecordList } from '../../mesh/members/trust-record.ts';
+import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.ts';
+import { RecordStore } from '../../mesh/records/record-store.ts';
+import { encodeSignedRecords, type SignedRecord } from '../../mesh/records/signed-record.ts';
+import { HashRings } from '../../mesh/topology/link-selector.ts';
+import { type PeerLink, PeerTable } from '../../mesh/topology/peer-table.ts';
+import { TOPOLOGY_CHANNEL, TopologyChannel } from '../../mesh/topology/topology-channel.ts';
+import { encodeCompactTopology } from '../../test/support/topology.ts';
+import { SimulatedAllocators } from './simulated-allocators.ts';
 import {
   createMember,
   DATABASE_RULES,
@@ -31,8 +31,8 @@ import {
   RULES,
   type SimulatedMember,
   signRecordsOf,
-} from './simulated-member.js';
-import { SimulatedNeighbour } from './simulated-neighbour.js';
+} from './simulated-member.ts';
+import { SimulatedNeighbour } from './simulated-neighbour.ts';
 
 /** Simulated members sign their messages, but skip verification to save time. */
 const DEPS = { random: systemRandom, wallMs: Date.now, verifySignature: () => true };

@@ -1,6 +1,6 @@
 /** Defines the performance targets of one router in a large network. */
-import { atMost, type Limits, type PerformanceTarget } from '../report/verdict.js';
-import type { ScaleEvent } from './measure-router.js';
+import { atMost, type Limits, type PerformanceTarget } from '../report/verdict.ts';
+import type { ScaleEvent } from './measure-router.ts';
 
 /** Limits that grow linearly with the size of the network, once it has 1,000 members. */
 interface ScaledLimits {

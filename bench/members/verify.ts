@@ -1,6 +1,6 @@
 /** Checks that the router under test has a complete and correct view of the simulated network. */
-import type { ServedReport } from '../../test/support/served-report.js';
-import { listNamesOf, RULES } from './simulated-member.js';
+import type { ServedReport } from '../../test/support/served-report.ts';
+import { listNamesOf, RULES } from './simulated-member.ts';
 
 /**
  * Returns a description of each difference between the router's state and the network's.

@@ -10,11 +10,11 @@ import { spawnSync } from 'node:child_process';
 import { PerformanceObserver } from 'node:perf_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
-import { DataPlane } from '../../fastdp/data-plane.js';
-import { parseIp } from '../../lib/core/ip.js';
-import { SocketAddress } from '../../lib/core/socket-address.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
-import { DiscardingTapPort, InMemoryDatagramPort } from './ports.js';
+import { DataPlane } from '../../fastdp/data-plane.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import { SocketAddress } from '../../lib/core/socket-address.ts';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import { DiscardingTapPort, InMemoryDatagramPort } from './ports.ts';
 import {
   aead,
   BENCH_CIPHERS,
@@ -26,7 +26,7 @@ import {
   makeBenchConnectionParams,
   makeFrame,
   secretbox,
-} from './rig.js';
+} from './rig.ts';
 
 const FRAMES = 1_000_000;
 const BATCH = 64;

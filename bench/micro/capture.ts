@@ -1,9 +1,9 @@
 /** Benchmarks parsing a captured frame and learning its source MAC address. */
 
-import { parseCapturedFrame } from '../../fastdp/outbound/parse-captured-frame.js';
-import { Frame } from '../../fastdp/packet/frame.js';
-import { makeDataPathFixture, makeFrame } from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+import { parseCapturedFrame } from '../../fastdp/outbound/parse-captured-frame.ts';
+import { Frame } from '../../fastdp/packet/frame.ts';
+import { makeDataPathFixture, makeFrame } from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 1000;
 

@@ -3,20 +3,20 @@
  * enough for idle benchmark peers and for scripts/demo-loopback.ts.
  */
 import { createSocket, type Socket } from 'node:dgram';
-import { DataPlane } from '../../fastdp/data-plane.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.js';
-import { systemClock } from '../../lib/core/clock.js';
-import type { AeadFactory, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import { type Family, parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
+import { DataPlane } from '../../fastdp/data-plane.ts';
+import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.ts';
+import { systemClock } from '../../lib/core/clock.ts';
+import type { AeadFactory, Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import { type Family, parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.js';
-import { DiscardingTapPort } from './ports.js';
+} from '../../mesh/overlay-transport.ts';
+import { DiscardingTapPort } from './ports.ts';
 
 /** The size of the send buffer, which only needs to hold one maximum-size datagram at a time. */
 const ARENA_BYTES = 65_536;

@@ -3,22 +3,22 @@
  * local bridge or relayed to another neighbour.
  */
 
-import { InboundFrameDispatcher } from '../../fastdp/inbound/frame-dispatcher.js';
-import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
-import type { Link } from '../../fastdp/link/link.js';
+import { InboundFrameDispatcher } from '../../fastdp/inbound/frame-dispatcher.ts';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.ts';
+import type { Link } from '../../fastdp/link/link.ts';
 import {
   ENCAPSULATION_HEADER_BYTES,
   writeEncapsulationHeader,
-} from '../../fastdp/packet/datagram-layout.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+} from '../../fastdp/packet/datagram-layout.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   BENCH_LOCAL_PEER,
   BENCH_REMOTE_PEER,
   type DataPathFixture,
   makeDataPathFixture,
   makeFrame,
-} from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+} from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 64;
 /** A third peer, which is the source of the relayed frames. */

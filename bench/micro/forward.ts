@@ -2,10 +2,10 @@
  * Benchmarks forwarding a frame without encryption. This covers the MAC table and route lookups,
  * the MTU check, and copying the frame into a datagram.
  */
-import { SendTarget } from '../../fastdp/outbound/send-target.js';
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+import { SendTarget } from '../../fastdp/outbound/send-target.ts';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.ts';
+import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 64;
 

@@ -1,9 +1,9 @@
 /** Benchmarks fragmenting a large IPv4 packet that does not have the DF bit set. */
 
-import { type FragmentSink, fragmentFrame } from '../../fastdp/outbound/fragment.js';
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { makeFrame } from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+import { type FragmentSink, fragmentFrame } from '../../fastdp/outbound/fragment.ts';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.ts';
+import { makeFrame } from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKET_BYTES = 8900;
 const MTU = 1410;

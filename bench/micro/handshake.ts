@@ -3,18 +3,18 @@
  * Measures the CPU time of a protocol 3 handshake, of its ML-KEM operations, and of rejecting a
  * wrong password. Prints the results in milliseconds as a JSON object.
  */
-import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
 import {
   generateKemKeyPair,
   kemDecapsulate,
   kemEncapsulate,
-} from '../../lib/core/crypto/ml-kem.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { systemRandom } from '../../lib/sys/random.js';
-import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.js';
-import { membersOf } from '../../test/support/members.js';
-import type { HandshakeCost } from './run.js';
-import { measureStageCost } from './timing.js';
+} from '../../lib/core/crypto/ml-kem.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
+import { ConnectionRig, exchange } from '../../test/sim/world/connection-rig.ts';
+import { membersOf } from '../../test/support/members.ts';
+import type { HandshakeCost } from './run.ts';
+import { measureStageCost } from './timing.ts';
 
 const HEADER = concatBytes(encodeUtf8('weave'), Uint8Array.of(2, 3));
 const TAG_BYTES = 64;

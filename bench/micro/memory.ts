@@ -6,12 +6,12 @@
  */
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { Host } from '../../test/support/lab/host.js';
-import { Lab } from '../../test/support/lab/lab.js';
-import { holdFor, waitFor } from '../../test/support/wait.js';
-import { readProcessMemory } from '../measure/processor.js';
-import { shippedRouter } from '../shipped-router.js';
-import type { RouterMemoryReport } from './run.js';
+import { Host } from '../../test/support/lab/host.ts';
+import { Lab } from '../../test/support/lab/lab.ts';
+import { holdFor, waitFor } from '../../test/support/wait.ts';
+import { readProcessMemory } from '../measure/processor.ts';
+import { shippedRouter } from '../shipped-router.ts';
+import type { RouterMemoryReport } from './run.ts';
 
 const CHILD = join(dirname(fileURLToPath(import.meta.url)), 'peers-child.js');
 const PEERS = 100;

@@ -1,21 +1,21 @@
 /** Benchmarks splitting a GSO frame into TCP segments and coalescing the segments again. */
 
-import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
+import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.ts';
 import {
   type CoalescedFrameSink,
   SegmentCoalescer,
-} from '../../fastdp/io/offload/segment-coalescer.js';
+} from '../../fastdp/io/offload/segment-coalescer.ts';
 import {
   GSO_TCPV4,
   TCP_ACK,
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
-} from '../../fastdp/io/offload/vnet-header.js';
-import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
-import { writeU16 } from '../../fastdp/packet/datagram-layout.js';
-import { FRAME_BYTES, makeFrame } from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+} from '../../fastdp/io/offload/vnet-header.ts';
+import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.ts';
+import { writeU16 } from '../../fastdp/packet/datagram-layout.ts';
+import { FRAME_BYTES, makeFrame } from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const HEADER_BYTES = 14 + 20 + 20;
 const SEGMENT_BYTES = FRAME_BYTES - HEADER_BYTES;

@@ -3,10 +3,10 @@
  * and decrypting.
  */
 
-import { findSenderLink } from '../../fastdp/inbound/find-sender-link.js';
-import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
-import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
+import { findSenderLink } from '../../fastdp/inbound/find-sender-link.ts';
+import { openDatagram } from '../../fastdp/inbound/open-datagram.ts';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.ts';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
 import {
   BENCH_CIPHERS,
   BENCH_LOCAL_PEER,
@@ -15,8 +15,8 @@ import {
   makeDataPathFixture,
   makeFrame,
   secretbox,
-} from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+} from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 64;
 const SLOT_BYTES = 2048;

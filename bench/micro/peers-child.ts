@@ -6,9 +6,9 @@
  *   peers-child ROUTER_IP NETWORK COUNT    peers have the addresses NETWORK.1 to NETWORK.COUNT
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { resolveTarget } from '../../mesh/io/resolve-target.js';
-import { startPeer } from './start-peer.js';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { resolveTarget } from '../../mesh/io/resolve-target.ts';
+import { startPeer } from './start-peer.ts';
 
 /**
  * The delay between starting one peer and the next. The delay keeps the peers within the router's

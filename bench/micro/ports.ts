@@ -3,11 +3,11 @@
  * system calls and don't allocate per packet.
  */
 
-import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.js';
-import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/datagram-builder.js';
-import type { Family } from '../../lib/core/ip.js';
-import type { UnderlayPath } from '../../lib/core/socket-address.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
+import type { DatagramPort, SendFailure, TapPort } from '../../fastdp/datagram-and-tap-ports.ts';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../../fastdp/outbound/datagram-builder.ts';
+import type { Family } from '../../lib/core/ip.ts';
+import type { UnderlayPath } from '../../lib/core/socket-address.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
 
 const ARENA_BYTES = 512 * 1024;
 const FRAME_BYTES = 1376 + 14;

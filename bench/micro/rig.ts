@@ -3,28 +3,28 @@
  * neighbour, with a fake UDP socket and TAP device that discard all output.
  */
 
-import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.js';
-import { AddressGuard } from '../../fastdp/address-guard.js';
-import { DataPlaneCounters } from '../../fastdp/counters.js';
-import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.js';
-import { ForwardingTable } from '../../fastdp/forwarding-table.js';
-import { WorkerGate } from '../../fastdp/gate/worker-gate.js';
-import { Link } from '../../fastdp/link/link.js';
-import { MacTable } from '../../fastdp/mac-table.js';
-import { ArpUnicastConverter } from '../../fastdp/outbound/arp-unicast-converter.js';
-import { OutboundDatagramBuilder } from '../../fastdp/outbound/datagram-builder.js';
-import { EndToEndFrameSealer } from '../../fastdp/outbound/end-to-end-frame-sealer.js';
-import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.js';
-import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.js';
-import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.js';
-import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
-import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
-import { makeGuardTable } from '../guard-table.js';
-import { DiscardingDatagramPort, DiscardingTapPort } from './ports.js';
+import { ActivePeerTracker } from '../../fastdp/active-peer-tracker.ts';
+import { AddressGuard } from '../../fastdp/address-guard.ts';
+import { DataPlaneCounters } from '../../fastdp/counters.ts';
+import { ForwardingLoopDetector } from '../../fastdp/forwarding-loop-detector.ts';
+import { ForwardingTable } from '../../fastdp/forwarding-table.ts';
+import { WorkerGate } from '../../fastdp/gate/worker-gate.ts';
+import { Link } from '../../fastdp/link/link.ts';
+import { MacTable } from '../../fastdp/mac-table.ts';
+import { ArpUnicastConverter } from '../../fastdp/outbound/arp-unicast-converter.ts';
+import { OutboundDatagramBuilder } from '../../fastdp/outbound/datagram-builder.ts';
+import { EndToEndFrameSealer } from '../../fastdp/outbound/end-to-end-frame-sealer.ts';
+import { FrameForwarder } from '../../fastdp/outbound/frame-forwarder.ts';
+import { MulticastLinkSelector } from '../../fastdp/outbound/multicast-link-selector.ts';
+import { writeU16, writeU48 } from '../../fastdp/packet/datagram-layout.ts';
+import { RelayedPeerKeyStore } from '../../fastdp/relayed-peer-key-store.ts';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.ts';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
+import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import { makeGuardTable } from '../guard-table.ts';
+import { DiscardingDatagramPort, DiscardingTapPort } from './ports.ts';
 
 export const BENCH_LOCAL_PEER = 0x8200_0000_0001 as PeerName;
 export const BENCH_REMOTE_PEER = 0x8200_0000_0002 as PeerName;

@@ -4,9 +4,9 @@
  */
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { run } from '../../test/support/shell.js';
-import type { ProcessMemory } from '../measure/parse.js';
-import type { MicrobenchmarkResults } from '../report/targets.js';
+import { run } from '../../test/support/shell.ts';
+import type { ProcessMemory } from '../measure/parse.ts';
+import type { MicrobenchmarkResults } from '../report/targets.ts';
 
 const scriptDir = dirname(fileURLToPath(import.meta.url));
 const LIMIT_MS = 150_000;

@@ -1,5 +1,5 @@
 /** Benchmarks encapsulation and encryption with each cipher, for full-size and 64-byte frames. */
-import type { DataCipher } from '../../mesh/overlay-transport.js';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
 import {
   BENCH_CIPHERS,
   BENCH_LOCAL_PEER,
@@ -7,8 +7,8 @@ import {
   FRAME_BYTES,
   makeDataPathFixture,
   makeFrame,
-} from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+} from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 64;
 

@@ -1,14 +1,14 @@
 #!/usr/bin/env node
 /** Prints the cost of each data path stage as a JSON array, in pipeline order. */
-import { createCaptureBenchmarks } from './capture.js';
-import { createDispatchBenchmarks } from './dispatch.js';
-import { createForwardingBenchmarks } from './forward.js';
-import { createFragmentationBenchmarks } from './fragment.js';
-import { createOffloadBenchmarks } from './offload.js';
-import { createDecryptionBenchmarks } from './open.js';
-import { createEncryptionBenchmarks } from './seal.js';
-import { measureStageCost } from './timing.js';
-import { createTapWriteBenchmarks } from './write.js';
+import { createCaptureBenchmarks } from './capture.ts';
+import { createDispatchBenchmarks } from './dispatch.ts';
+import { createForwardingBenchmarks } from './forward.ts';
+import { createFragmentationBenchmarks } from './fragment.ts';
+import { createOffloadBenchmarks } from './offload.ts';
+import { createDecryptionBenchmarks } from './open.ts';
+import { createEncryptionBenchmarks } from './seal.ts';
+import { measureStageCost } from './timing.ts';
+import { createTapWriteBenchmarks } from './write.ts';
 
 const [split, join] = createOffloadBenchmarks();
 const stages = [

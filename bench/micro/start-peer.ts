@@ -3,22 +3,22 @@
  * `npm start` uses it too, so it must not import development dependencies.
  */
 import { once } from 'node:events';
-import type { TapPort } from '../../fastdp/datagram-and-tap-ports.js';
-import { systemClock } from '../../lib/core/clock.js';
-import { HostKey } from '../../lib/core/crypto/host-key.js';
-import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { parseIp } from '../../lib/core/ip.js';
-import { silentLogger } from '../../lib/core/log.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
-import { systemRandom } from '../../lib/sys/random.js';
-import { MeshRunner } from '../../mesh/io/mesh-runner.js';
-import { TcpTransport } from '../../mesh/io/tcp-transport.js';
-import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { Mesh } from '../../mesh/mesh.js';
-import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.js';
-import { DgramOverlay } from './dgram-overlay.js';
+import type { TapPort } from '../../fastdp/datagram-and-tap-ports.ts';
+import { systemClock } from '../../lib/core/clock.ts';
+import { HostKey } from '../../lib/core/crypto/host-key.ts';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import { silentLogger } from '../../lib/core/log.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.ts';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
+import { MeshRunner } from '../../mesh/io/mesh-runner.ts';
+import { TcpTransport } from '../../mesh/io/tcp-transport.ts';
+import { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { Mesh } from '../../mesh/mesh.ts';
+import type { MeshDeps, MeshOptions } from '../../mesh/mesh-types.ts';
+import { DgramOverlay } from './dgram-overlay.ts';
 
 const PORT = 6783;
 const FIRST_NAME = 0x8200_0001_0000;

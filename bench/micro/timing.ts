@@ -1,7 +1,7 @@
 /** Measures the per-packet cost of a function in nanoseconds, as the median of many short runs. */
 
-import { median } from '../report/statistics.js';
-import type { DataPathStageCost } from './run.js';
+import { median } from '../report/statistics.ts';
+import type { DataPathStageCost } from './run.ts';
 
 export interface BenchmarkStage {
   readonly name: string;

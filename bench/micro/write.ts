@@ -1,9 +1,9 @@
 /** Benchmarks learning a frame's source MAC address and writing the frame to a fake TAP device. */
 
-import { deliverInboundFrame } from '../../fastdp/inbound/deliver-frame.js';
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.js';
-import type { BenchmarkStage } from './timing.js';
+import { deliverInboundFrame } from '../../fastdp/inbound/deliver-frame.ts';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.ts';
+import { BENCH_LOCAL_PEER, makeDataPathFixture, makeFrame } from './rig.ts';
+import type { BenchmarkStage } from './timing.ts';
 
 const PACKETS = 1000;
 

@@ -9,25 +9,25 @@
  * - Connections that were established before the first policy was created stay open.
  */
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
-import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.ts';
 import {
   compileNodeRuleset,
   PolicyCompiler,
-} from '../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+} from '../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { Ruleset } from '../../features/kubernetes/network-policy/compiler/ruleset.js';
-import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
-import { parseIp } from '../../lib/core/ip.js';
-import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.js';
-import type { Lab } from '../../test/support/lab/lab.js';
-import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
-import { SeededNumbers } from '../../test/support/traffic/garbage.js';
-import { PolicyControllerHarness } from './controller.js';
+} from '../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import type { Ruleset } from '../../features/kubernetes/network-policy/compiler/ruleset.ts';
+import type { ConnectionAttempt } from '../../host/filter/filter-rule.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import type { PolicyKind } from '../../test/support/fakes/kubernetes-api.ts';
+import type { Lab } from '../../test/support/lab/lab.ts';
+import { PolicyBridges } from '../../test/support/policies/kernel/bridges.ts';
+import { SeededNumbers } from '../../test/support/traffic/garbage.ts';
+import { PolicyControllerHarness } from './controller.ts';
 import {
   BENCH_NAMESPACE_COUNT,
   BENCH_NODE_NAME,
@@ -38,7 +38,7 @@ import {
   generateRandomNetworkPolicy,
   POD_PORTS,
   type RawKubernetesObject,
-} from './world.js';
+} from './world.ts';
 
 export interface PolicyChurnOptions {
   readonly netnsCount: number;

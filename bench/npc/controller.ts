@@ -3,13 +3,13 @@
  * network. The controller talks to a fake Kubernetes API server.
  */
 
-import type { NetworkPolicyReport } from '../../features/kubernetes/network-policy/status-report.js';
-import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.js';
-import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.js';
-import { Host } from '../../test/support/lab/host.js';
-import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
-import { waitFor } from '../../test/support/wait.js';
-import { BENCH_NODE_NAME } from './world.js';
+import type { NetworkPolicyReport } from '../../features/kubernetes/network-policy/status-report.ts';
+import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.ts';
+import { KubernetesApi } from '../../test/support/fakes/kubernetes-api.ts';
+import { Host } from '../../test/support/lab/host.ts';
+import type { PolicyBridges } from '../../test/support/policies/kernel/bridges.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { BENCH_NODE_NAME } from './world.ts';
 
 const START_LIMIT_MS = 120_000;
 

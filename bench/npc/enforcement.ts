@@ -8,16 +8,16 @@
  */
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { NetlinkEventSocket, waitReadable } from '../../lib/sys/netlink/netlink-event-socket.js';
-import { parseNetlinkMessages } from '../../lib/sys/netlink/netlink-message.js';
-import { withNetns } from '../../lib/sys/netns.js';
-import { Lab } from '../../test/support/lab/lab.js';
-import { PolicyBridges } from '../../test/support/policies/kernel/bridges.js';
-import { SeededNumbers } from '../../test/support/traffic/garbage.js';
-import { describeMachine, formatMachineSummary } from '../machine.js';
-import { percentile } from '../report/statistics.js';
-import { PolicyControllerHarness } from './controller.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { NetlinkEventSocket, waitReadable } from '../../lib/sys/netlink/netlink-event-socket.ts';
+import { parseNetlinkMessages } from '../../lib/sys/netlink/netlink-message.ts';
+import { withNetns } from '../../lib/sys/netns.ts';
+import { Lab } from '../../test/support/lab/lab.ts';
+import { PolicyBridges } from '../../test/support/policies/kernel/bridges.ts';
+import { SeededNumbers } from '../../test/support/traffic/garbage.ts';
+import { describeMachine, formatMachineSummary } from '../machine.ts';
+import { percentile } from '../report/statistics.ts';
+import { PolicyControllerHarness } from './controller.ts';
 import {
   BENCH_NAMESPACE_COUNT,
   benchPodAddress,
@@ -27,7 +27,7 @@ import {
   generateRandomNetworkPolicy,
   POD_PORTS,
   type RawKubernetesObject,
-} from './world.js';
+} from './world.ts';
 
 interface Row {
   readonly policies: number;

@@ -2,7 +2,7 @@
  * Generates Kubernetes namespaces, pods and realistic network policies for the policy benchmark and
  * soak test.
  */
-import type { SeededNumbers } from '../../test/support/traffic/garbage.js';
+import type { SeededNumbers } from '../../test/support/traffic/garbage.ts';
 
 export const BENCH_NODE_NAME = 'node-a';
 /** The TCP ports that every pod listens on. */

@@ -5,10 +5,10 @@
  *                         server
  */
 import { readFileSync } from 'node:fs';
-import type { Host } from '../../test/support/lab/host.js';
-import { Lab } from '../../test/support/lab/lab.js';
-import { Internet, type Site } from '../../test/support/lab/sites.js';
-import { runSync } from '../../test/support/shell.js';
+import type { Host } from '../../test/support/lab/host.ts';
+import { Lab } from '../../test/support/lab/lab.ts';
+import { Internet, type Site } from '../../test/support/lab/sites.ts';
+import { runSync } from '../../test/support/shell.ts';
 
 export interface Path {
   readonly id: string;

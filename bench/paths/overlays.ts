@@ -4,15 +4,15 @@
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { PASSWORD } from '../../test/support/e2e.js';
-import type { Host } from '../../test/support/lab/host.js';
-import { runOk } from '../../test/support/shell.js';
-import { projectRoot } from '../../test/support/vectors.js';
-import { waitFor } from '../../test/support/wait.js';
-import { waitForTcpListener } from '../measure/tcp.js';
-import type { RunningSystemUnderTest, SystemUnderTest } from '../system.js';
-import { createRouterKind } from '../systems/ours.js';
-import type { Counters, PathNetwork } from './network.js';
+import { PASSWORD } from '../../test/support/e2e.ts';
+import type { Host } from '../../test/support/lab/host.ts';
+import { runOk } from '../../test/support/shell.ts';
+import { projectRoot } from '../../test/support/vectors.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { waitForTcpListener } from '../measure/tcp.ts';
+import type { RunningSystemUnderTest, SystemUnderTest } from '../system.ts';
+import { createRouterKind } from '../systems/ours.ts';
+import type { Counters, PathNetwork } from './network.ts';
 
 const START_DEADLINE_MS = 10_000;
 

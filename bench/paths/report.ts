@@ -1,10 +1,10 @@
 /** Summarises the transfers of `npm run bench -- paths`, and compares them with their targets. */
-import { IDLE_CPU_UTILISATION_THRESHOLD } from '../measure/quiet.js';
-import { finiteValues, median } from '../report/statistics.js';
-import { alignColumns, formatValue } from '../report/table.js';
-import { PATH_LIMITS } from '../report/targets.js';
-import { atLeast, atMost, type PerformanceTarget } from '../report/verdict.js';
-import { type Counters, PATHS } from './network.js';
+import { IDLE_CPU_UTILISATION_THRESHOLD } from '../measure/quiet.ts';
+import { finiteValues, median } from '../report/statistics.ts';
+import { alignColumns, formatValue } from '../report/table.ts';
+import { PATH_LIMITS } from '../report/targets.ts';
+import { atLeast, atMost, type PerformanceTarget } from '../report/verdict.ts';
+import { type Counters, PATHS } from './network.ts';
 
 const COLUMNS = [
   { key: 'megabits', title: 'Mbit/s', digits: 0 },

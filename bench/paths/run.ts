@@ -9,26 +9,26 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { projectRoot } from '../../test/support/vectors.js';
-import { waitFor } from '../../test/support/wait.js';
-import { buildCommit } from '../against.js';
-import { describeMachine, formatMachineSummary } from '../machine.js';
-import { waitReachable } from '../measure/latency.js';
-import { summarisePings } from '../measure/parse.js';
-import { trackStealTime, waitForIdleCpu } from '../measure/quiet.js';
-import { measureTcp, startTcpServer } from '../measure/tcp.js';
-import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from '../newest.js';
-import { formatCompetitorRelease, formatTargets } from '../report/table.js';
-import { hasRegression } from '../report/verdict.js';
-import { classifyRoute, PATHS, type Path, PathNetwork, subtractCounters } from './network.js';
-import { type RunningOverlay, startTailscale, startWeave, TAILSCALE } from './overlays.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { projectRoot } from '../../test/support/vectors.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { buildCommit } from '../against.ts';
+import { describeMachine, formatMachineSummary } from '../machine.ts';
+import { waitReachable } from '../measure/latency.ts';
+import { summarisePings } from '../measure/parse.ts';
+import { trackStealTime, waitForIdleCpu } from '../measure/quiet.ts';
+import { measureTcp, startTcpServer } from '../measure/tcp.ts';
+import { addBuiltProgramsToPath, buildNewestCompetitorRelease } from '../newest.ts';
+import { formatCompetitorRelease, formatTargets } from '../report/table.ts';
+import { hasRegression } from '../report/verdict.ts';
+import { classifyRoute, PATHS, type Path, PathNetwork, subtractCounters } from './network.ts';
+import { type RunningOverlay, startTailscale, startWeave, TAILSCALE } from './overlays.ts';
 import {
   evaluatePathTargets,
   formatPathMedians,
   formatPathSample,
   type PathSample,
-} from './report.js';
+} from './report.ts';
 
 const WARM_UP_SECONDS = 4;
 const TRANSFER_SECONDS = 8;

@@ -1,6 +1,6 @@
 /** Renders the median results as bar charts in a single SVG file. */
-import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
-import type { SystemUnderTest, SystemUnderTestCategory } from '../system.js';
+import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.ts';
+import type { SystemUnderTest, SystemUnderTestCategory } from '../system.ts';
 
 const CHARTED: readonly BenchMetricKey[] = [
   ...(['tcp1Mbps', 'smallFps', 'floodMeanMs', 'cpuPerGb'] as const),

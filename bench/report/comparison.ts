@@ -1,6 +1,6 @@
 /** Compares the paired results of two builds. */
-import { finiteValues, median } from './statistics.js';
-import { alignColumns, formatValue } from './table.js';
+import { finiteValues, median } from './statistics.ts';
+import { alignColumns, formatValue } from './table.ts';
 
 export interface ComparedResult {
   readonly name: string;

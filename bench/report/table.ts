@@ -6,10 +6,10 @@ import {
   type BenchSample,
   type CompetitorRelease,
   computeMedians,
-} from '../sample.js';
-import type { SystemUnderTest } from '../system.js';
-import { ratioToBestCompetitor, ratioToVxlan } from './targets.js';
-import type { PerformanceTarget } from './verdict.js';
+} from '../sample.ts';
+import type { SystemUnderTest } from '../system.ts';
+import { ratioToBestCompetitor, ratioToVxlan } from './targets.ts';
+import type { PerformanceTarget } from './verdict.ts';
 
 const PERFORMANCE: readonly BenchMetricKey[] = [
   ...(['tcp1Mbps', 'tcp4Mbps', 'smallFps', 'largeFps', 'quicMbps'] as const),

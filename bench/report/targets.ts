@@ -3,9 +3,9 @@
  * targets are ratios between Weave Net and another overlay on the same machine. A ratio is computed
  * for each repetition of the benchmark, and the median is reported.
  */
-import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.js';
-import { finiteValues, median } from './statistics.js';
-import { atLeast, atMost, below, type Limits, type PerformanceTarget } from './verdict.js';
+import { BENCH_METRICS, type BenchMetricKey, type BenchSample, computeMedians } from '../sample.ts';
+import { finiteValues, median } from './statistics.ts';
+import { atLeast, atMost, below, type Limits, type PerformanceTarget } from './verdict.ts';
 
 /** The userspace overlays that Weave Net is compared with. */
 const COMPETITOR_IDS = ['tinc', 'openvpn', 'vpncloud', 'nebula', 'wireguard-go'] as const;

@@ -1,7 +1,7 @@
 /** Plots each metric against the number of hosts, as log-log charts in a single SVG file. */
-import { escapeXml } from '../report/chart.js';
-import { SCALE_METRICS, type ScaleMetric } from './figures.js';
-import type { ScaleSimulationResult } from './grow.js';
+import { escapeXml } from '../report/chart.ts';
+import { SCALE_METRICS, type ScaleMetric } from './figures.ts';
+import type { ScaleSimulationResult } from './grow.ts';
 
 const CHARTED: readonly (keyof ScaleSimulationResult)[] = [
   ...(['idleBytes', 'nameBytes', 'newcomerBytes'] as const),

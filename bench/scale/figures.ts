@@ -2,8 +2,8 @@
  * Defines the labels and units of the `npm run bench -- scale` metrics, and formats them as a
  * table.
  */
-import { alignColumns } from '../report/table.js';
-import type { ScaleSimulationResult } from './grow.js';
+import { alignColumns } from '../report/table.ts';
+import type { ScaleSimulationResult } from './grow.ts';
 
 export interface ScaleMetric {
   readonly key: keyof ScaleSimulationResult;

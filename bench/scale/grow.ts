@@ -4,13 +4,13 @@
  * network are simulated.
  */
 import assert from 'node:assert/strict';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { encodeUtf8 } from '../../lib/core/bytes.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { addNames, SimAllocator } from '../../test/sim/world/machines.js';
-import { SeededRandom } from '../../test/sim/world/seeded-random.js';
-import { SimNetwork } from '../../test/sim/world/sim-network.js';
-import type { SimNode } from '../../test/sim/world/sim-node.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.ts';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { addNames, SimAllocator } from '../../test/sim/world/machines.ts';
+import { SeededRandom } from '../../test/sim/world/seeded-random.ts';
+import { SimNetwork } from '../../test/sim/world/sim-network.ts';
+import type { SimNode } from '../../test/sim/world/sim-node.ts';
 
 const MINUTE_MS = 60_000;
 const CHECK_MS = 100;

@@ -1,8 +1,8 @@
 /** Measures the CPU time to recompute routes after one link changes in a large mesh. */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { LinkGraphBuilder, type PeerRoutingInput } from '../../mesh/topology/link-graph.js';
-import { Routes } from '../../mesh/topology/routes.js';
-import { SeededRandom } from '../../test/sim/world/seeded-random.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { LinkGraphBuilder, type PeerRoutingInput } from '../../mesh/topology/link-graph.ts';
+import { Routes } from '../../mesh/topology/routes.ts';
+import { SeededRandom } from '../../test/sim/world/seeded-random.ts';
 
 /**
  * The number of outbound links per host. On average, each host has the same number of inbound

@@ -9,13 +9,13 @@
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import { describeMachine, formatMachineSummary } from '../machine.js';
-import { drawScaleChart } from './chart.js';
-import { formatScaleTable } from './figures.js';
-import { runScaleSimulation, type ScaleSimulationResult } from './grow.js';
-import { measureRouteRecomputationMs } from './routes.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import { describeMachine, formatMachineSummary } from '../machine.ts';
+import { drawScaleChart } from './chart.ts';
+import { formatScaleTable } from './figures.ts';
+import { runScaleSimulation, type ScaleSimulationResult } from './grow.ts';
+import { measureRouteRecomputationMs } from './routes.ts';
 
 const { values: options } = parseProgramOptions({
   options: {

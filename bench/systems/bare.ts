@@ -1,5 +1,5 @@
 /** A baseline without an overlay: traffic crosses the veth pair directly, at the workload MTU. */
-import type { SystemUnderTest } from '../system.js';
+import type { SystemUnderTest } from '../system.ts';
 
 export const bareVeth: SystemUnderTest = {
   id: 'veth',

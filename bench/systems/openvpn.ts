@@ -5,10 +5,10 @@
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { runSync } from '../../test/support/shell.js';
-import type { BenchEndpoint } from '../endpoint.js';
-import type { BenchHost, BenchNetwork } from '../setting.js';
-import type { SystemUnderTest } from '../system.js';
+import { runSync } from '../../test/support/shell.ts';
+import type { BenchEndpoint } from '../endpoint.ts';
+import type { BenchHost, BenchNetwork } from '../setting.ts';
+import type { SystemUnderTest } from '../system.ts';
 
 const DEVICE = 'ovpn0';
 const credentialPath = (network: BenchNetwork, host: BenchHost, kind: 'key' | 'crt'): string =>

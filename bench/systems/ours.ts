@@ -4,13 +4,13 @@
  */
 
 import { join } from 'node:path';
-import { Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.js';
-import { Workload } from '../../test/support/lab/workload.js';
-import { run } from '../../test/support/shell.js';
-import { waitFor } from '../../test/support/wait.js';
-import { parseMetric } from '../measure/parse.js';
-import type { BenchNetwork } from '../setting.js';
-import type { SystemUnderTest } from '../system.js';
+import { Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.ts';
+import { Workload } from '../../test/support/lab/workload.ts';
+import { run } from '../../test/support/shell.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import { parseMetric } from '../measure/parse.ts';
+import type { BenchNetwork } from '../setting.ts';
+import type { SystemUnderTest } from '../system.ts';
 
 const MAX_REASON_CHARACTERS = 300;
 const PATH_MTU_DEADLINE_MS = 20_000;
@@ -139,7 +139,7 @@ async function startVariant(
   flags: readonly string[],
 ) {
   const preload = variant.isGuarded
-    ? ['--import', join(import.meta.dirname, '../guard-preload.js')]
+    ? ['--import', join(import.meta.dirname, '../guard-preload.ts')]
     : [];
   const kind = createRouterKind([...preload, program]);
   const hosts = network.hosts.map(
@@ -169,7 +169,7 @@ async function startVariant(
   }
   // Each build needs its own CLI, because the API between the two can change.
   const weave = async (host: Host, ...words: string[]): Promise<void> => {
-    const cli = [process.execPath, join(program, '../../cli/weave.js'), ...words];
+    const cli = [process.execPath, join(program, '../../cli/weave.ts'), ...words];
     const env = { WEAVE_SOCKET: host.socketPath };
     const { code, stderr } = await network.lab.exec(host.netns, cli, { env });
     if (code !== 0) throw new Error(`weave ${words[0]} failed: ${stderr}`);

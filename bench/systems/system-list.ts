@@ -1,15 +1,15 @@
 /** Lists all benchmarked systems in table order, and selects the systems for a run. */
-import { findProgram } from '../../lib/core/io/developer-tools.js';
-import type { BenchOptions } from '../options.js';
-import type { SystemUnderTest } from '../system.js';
-import { bareVeth } from './bare.js';
-import { nebula } from './nebula.js';
-import { openvpn } from './openvpn.js';
-import { weaveBenchmarkVariants } from './ours.js';
-import { tinc } from './tinc.js';
-import { vpncloud } from './vpncloud.js';
-import { vxlan } from './vxlan.js';
-import { vxlanInWireguardGo, wireguardGo } from './wireguard-go.js';
+import { findProgram } from '../../lib/core/io/developer-tools.ts';
+import type { BenchOptions } from '../options.ts';
+import type { SystemUnderTest } from '../system.ts';
+import { bareVeth } from './bare.ts';
+import { nebula } from './nebula.ts';
+import { openvpn } from './openvpn.ts';
+import { weaveBenchmarkVariants } from './ours.ts';
+import { tinc } from './tinc.ts';
+import { vpncloud } from './vpncloud.ts';
+import { vxlan } from './vxlan.ts';
+import { vxlanInWireguardGo, wireguardGo } from './wireguard-go.ts';
 
 export const SYSTEMS_UNDER_TEST: readonly SystemUnderTest[] = [
   ...[bareVeth, vxlan],

@@ -1,6 +1,6 @@
 /** Benchmarks VpnCloud in switch mode with its default cipher. Source: vpncloud(1). */
-import type { BenchEndpoint } from '../endpoint.js';
-import type { SystemUnderTest } from '../system.js';
+import type { BenchEndpoint } from '../endpoint.ts';
+import type { SystemUnderTest } from '../system.ts';
 
 const DEVICE = 'vpncloud0';
 const PORT = 3210;

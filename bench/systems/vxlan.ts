@@ -2,8 +2,8 @@
  * A baseline that uses unencrypted in-kernel VXLAN, attached to the same bridges as the other
  * overlays.
  */
-import type { BenchEndpoint } from '../endpoint.js';
-import type { SystemUnderTest } from '../system.js';
+import type { BenchEndpoint } from '../endpoint.ts';
+import type { SystemUnderTest } from '../system.ts';
 
 export const vxlan: SystemUnderTest = {
   id: 'vxlan',

@@ -5,11 +5,11 @@
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { runSync } from '../../test/support/shell.js';
-import { waitFor } from '../../test/support/wait.js';
-import type { BenchEndpoint } from '../endpoint.js';
-import type { BenchHost, BenchNetwork } from '../setting.js';
-import type { SystemUnderTest } from '../system.js';
+import { runSync } from '../../test/support/shell.ts';
+import { waitFor } from '../../test/support/wait.ts';
+import type { BenchEndpoint } from '../endpoint.ts';
+import type { BenchHost, BenchNetwork } from '../setting.ts';
+import type { SystemUnderTest } from '../system.ts';
 
 const PORT = 51820;
 const CONTROL_DEADLINE_MS = 5_000;

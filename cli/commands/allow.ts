@@ -6,15 +6,15 @@ import {
   formatDeniedTraffic,
   type RuleFileReply,
   type UnmatchedRule,
-} from '../../lib/api/allow-and-route-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { errorText } from '../../lib/core/errors.js';
-import { sh } from '../../lib/core/shell.js';
-import { assessHostHealth, listAbsentHosts } from '../../lib/health/host-health.js';
-import { formatProblemLines } from '../../lib/health/problem-list.js';
-import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.js';
-import { flag, optional, singleValue } from '../argument-types.js';
-import { checkLiveness } from '../check-peer-liveness.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { assessHostHealth, listAbsentHosts } from '../../lib/health/host-health.ts';
+import { formatProblemLines } from '../../lib/health/problem-list.ts';
+import { findRulesAcrossSubnets } from '../../lib/health/shared-subnets.ts';
+import { flag, optional, singleValue } from '../argument-types.ts';
+import { checkLiveness } from '../check-peer-liveness.ts';
 import {
   type ChangeOutcome,
   CliCommandError,
@@ -23,7 +23,7 @@ import {
   defineChangeCommand,
   EXIT_CODES,
   joinLines,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 
 const FLAT_COMMAND = 'weave allow any-worker any-admin';
 const NO_EGRESS_RULES =

@@ -2,31 +2,31 @@
  * `weave attach` and `weave detach` connect workloads to the overlay and disconnect them.
  * Source: spec/weave-net-2/cli.md 3, 4.
  */
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
-import { errorText } from '../../lib/core/errors.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.ts';
+import { errorText } from '../../lib/core/errors.ts';
 import {
   addHostsFileEntries,
   type ContainerHostsFile,
   removeHostsFileEntries,
-} from '../../lib/core/etc-hosts/container-entries.js';
-import { stripPrefixLength } from '../../lib/core/ip.js';
+} from '../../lib/core/etc-hosts/container-entries.ts';
+import { stripPrefixLength } from '../../lib/core/ip.ts';
 import {
   ADDRESS_HELP,
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
   toAddressOutcome,
-} from '../address-arguments.js';
-import { flag, list, repeatedValue } from '../argument-types.js';
-import { awaitAddressAllocation } from '../await-address-allocation.js';
+} from '../address-arguments.ts';
+import { flag, list, repeatedValue } from '../argument-types.ts';
+import { awaitAddressAllocation } from '../await-address-allocation.ts';
 import {
   CliCommandError,
   type CommandContext,
   CommandUsageError,
   defineChangeCommand,
   EXIT_CODES,
-} from '../command-interface.js';
-import { assertDnsEnabled } from './dns.js';
+} from '../command-interface.ts';
+import { assertDnsEnabled } from './dns.ts';
 
 const WORKLOAD = 'a network namespace (name or path), a process id or a container';
 

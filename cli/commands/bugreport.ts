@@ -1,18 +1,18 @@
 /** `weave bugreport` collects diagnostic information in a single file, with secrets removed. */
 
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { formatProblem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { value } from '../argument-types.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { formatProblem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { value } from '../argument-types.ts';
 import {
   type CommandContext,
   defineCommand,
   printResult,
   toFailureOrRethrow,
-} from '../command-interface.js';
-import { redactMessage } from '../redact-bugreport.js';
-import { runDoctor } from './doctor.js';
-import { REPORT_FIELD_BY_STATUS_VIEW } from './status.js';
+} from '../command-interface.ts';
+import { redactMessage } from '../redact-bugreport.ts';
+import { runDoctor } from './doctor.ts';
+import { REPORT_FIELD_BY_STATUS_VIEW } from './status.ts';
 
 export const bugreport = defineCommand({
   command: 'bugreport',

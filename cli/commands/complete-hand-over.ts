@@ -1,10 +1,10 @@
 /** The last step of `weave join` with a hand-over token, which makes this host the only admin. */
-import { HAND_OVER_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
-import { findHandOverCaKey, parseJoinToken } from '../../lib/api/join/token.js';
-import { toHex } from '../../lib/core/bytes.js';
-import { BACKUP_COMMAND } from '../backup-command.js';
-import type { CommandContext } from '../command-interface.js';
-import { fetchRunningSettings } from './launch.js';
+import { HAND_OVER_ENDPOINT } from '../../lib/api/join/join-endpoints.ts';
+import { findHandOverCaKey, parseJoinToken } from '../../lib/api/join/token.ts';
+import { toHex } from '../../lib/core/bytes.ts';
+import { BACKUP_COMMAND } from '../backup-command.ts';
+import type { CommandContext } from '../command-interface.ts';
+import { fetchRunningSettings } from './launch.ts';
 
 /**
  * Returns once the token's issuer is a worker without a password. The result describes the

@@ -3,11 +3,11 @@
  * its networks on Weave Net, and prints the command that applies it. It changes no container.
  */
 
-import { formatPlaces, PLACEMENT_ENDPOINT } from '../../lib/api/placement-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { toProjectLabel } from '../../lib/core/compose-labels.js';
-import { sh } from '../../lib/core/shell.js';
-import { flag, list, repeatedValue, value } from '../argument-types.js';
+import { formatPlaces, PLACEMENT_ENDPOINT } from '../../lib/api/placement-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { toProjectLabel } from '../../lib/core/compose-labels.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { flag, list, repeatedValue, value } from '../argument-types.ts';
 import {
   CliCommandError,
   type CommandContext,
@@ -15,22 +15,22 @@ import {
   defineChangeCommand,
   EXIT_CODES,
   joinLines,
-} from '../command-interface.js';
-import { planGatewayChange } from '../compose-gateway.js';
-import { arrangeGrants } from '../compose-grants.js';
-import { planMove } from '../compose-move.js';
+} from '../command-interface.ts';
+import { planGatewayChange } from '../compose-gateway.ts';
+import { arrangeGrants } from '../compose-grants.ts';
+import { planMove } from '../compose-move.ts';
 import {
   chooseNetworks,
   listHeldNetworks,
   listIdleNetworks,
   listUplinks,
-} from '../compose-networks.js';
+} from '../compose-networks.ts';
 import {
   describeData,
   describeServices,
   findDataElsewhere,
   listRunningElsewhere,
-} from '../compose-notes.js';
+} from '../compose-notes.ts';
 import {
   choosePlacement,
   findBuildLosses,
@@ -38,9 +38,9 @@ import {
   findSplitStorage,
   type Placement,
   toPlaces,
-} from '../compose-placement.js';
-import { type Override, repeat, writeOverride } from '../io/compose-override.js';
-import { type ComposeProject, readGateway, readProject } from '../io/compose-project.js';
+} from '../compose-placement.ts';
+import { type Override, repeat, writeOverride } from '../io/compose-override.ts';
+import { type ComposeProject, readGateway, readProject } from '../io/compose-project.ts';
 
 export const compose = defineChangeCommand({
   command: 'compose [PLACE..]',

@@ -1,8 +1,8 @@
 /** Asks before a command deletes the state of a network's only admin. */
-import { isOnlyAdmin } from '../../lib/health/only-admin.js';
-import { BACKUP_COMMAND } from '../backup-command.js';
-import { CliCommandError, type CommandContext, EXIT_CODES } from '../command-interface.js';
-import { fetchRunningSettings } from './launch.js';
+import { isOnlyAdmin } from '../../lib/health/only-admin.ts';
+import { BACKUP_COMMAND } from '../backup-command.ts';
+import { CliCommandError, type CommandContext, EXIT_CODES } from '../command-interface.ts';
+import { fetchRunningSettings } from './launch.ts';
 
 /**
  * Returns if this host is not the only admin of other hosts, or if the user agrees to lose that.

@@ -1,9 +1,9 @@
 /** `weave connect` and `weave forget` edit the list of peers that this router dials. */
 
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import { sh } from '../../lib/core/shell.js';
-import { flag, list } from '../argument-types.js';
-import { CommandUsageError, defineChangeCommand } from '../command-interface.js';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { flag, list } from '../argument-types.ts';
+import { CommandUsageError, defineChangeCommand } from '../command-interface.ts';
 
 export const connect = defineChangeCommand({
   command: 'connect [PEER..]',

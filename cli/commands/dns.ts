@@ -5,13 +5,13 @@
 
 import { isIPv6 } from 'node:net';
 import type { Argv } from 'yargs';
-import { type ContainerDnsRecord, isFeatureDisabledError } from '../../lib/api/router-client.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
-import { parseHostName } from '../../lib/core/domain-name.js';
-import { stripPrefixLength } from '../../lib/core/ip.js';
-import { findAttachments } from '../../lib/health/find-endpoint.js';
-import { list, required, singleValue } from '../argument-types.js';
+import { type ContainerDnsRecord, isFeatureDisabledError } from '../../lib/api/router-client.ts';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
+import { parseHostName } from '../../lib/core/domain-name.ts';
+import { stripPrefixLength } from '../../lib/core/ip.ts';
+import { findAttachments } from '../../lib/health/find-endpoint.ts';
+import { list, required, singleValue } from '../argument-types.ts';
 import {
   type ArgsOf,
   CliCommandError,
@@ -22,7 +22,7 @@ import {
   type HandlerArgs,
   joinLines,
   printResult,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 
 const IPV4 = /^\d{1,3}(\.\d{1,3}){3}$/;
 

@@ -2,7 +2,7 @@
  * `weave docker-bridge-ip` and `bridge-type` are helpers for scripts that use Docker.
  * Source: spec/weave-net-2/cli.md 4.
  */
-import { CliCommandError, defineCommand, printResult } from '../command-interface.js';
+import { CliCommandError, defineCommand, printResult } from '../command-interface.ts';
 
 export const dockerBridgeIp = defineCommand({
   command: 'docker-bridge-ip',

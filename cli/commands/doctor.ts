@@ -1,18 +1,18 @@
 /** `weave doctor` checks this host and its connections, and suggests a fix for each problem. */
 
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import { compareSeverities, type Problem } from '../../lib/core/problem.js';
-import { formatProblemLines } from '../../lib/health/problem-list.js';
-import { optional } from '../argument-types.js';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import { getTargetPortOrDefault, parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { compareSeverities, type Problem } from '../../lib/core/problem.ts';
+import { formatProblemLines } from '../../lib/health/problem-list.ts';
+import { optional } from '../argument-types.ts';
 import {
   type CommandContext,
   defineCommand,
   EXIT_CODES,
   printResult,
-} from '../command-interface.js';
-import { runDoctorChecks } from '../doctor/checks.js';
-import { createDoctorDataSources } from '../doctor/data-sources.js';
+} from '../command-interface.ts';
+import { runDoctorChecks } from '../doctor/checks.ts';
+import { createDoctorDataSources } from '../doctor/data-sources.ts';
 
 const LABELS = { ok: 'ok     ', warning: 'warning', fault: 'FAULT  ', unknown: 'UNKNOWN' } as const;
 

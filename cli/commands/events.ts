@@ -1,7 +1,7 @@
 /** `weave events` lists recent events in the network. */
-import { OverviewEndpoints } from '../../lib/api/network-overview.js';
-import { formatEvent, formatLocalTime } from '../../lib/api/overview-format.js';
-import { defineCommand, printResult } from '../command-interface.js';
+import { OverviewEndpoints } from '../../lib/api/network-overview.ts';
+import { formatEvent, formatLocalTime } from '../../lib/api/overview-format.ts';
+import { defineCommand, printResult } from '../command-interface.ts';
 
 export const events = defineCommand({
   command: 'events',

@@ -2,23 +2,23 @@
  * `weave expose` and `weave hide` add and remove this host's overlay addresses.
  * Source: spec/weave-net-2/cli.md 3, 4.
  */
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { parseHostName } from '../../lib/core/domain-name.js';
-import { stripPrefixLength } from '../../lib/core/ip.js';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { parseHostName } from '../../lib/core/domain-name.ts';
+import { stripPrefixLength } from '../../lib/core/ip.ts';
 import {
   ADDRESS_HELP,
   REMOVE_ADDRESS_HELP,
   splitAddressArguments,
   toAddressOutcome,
-} from '../address-arguments.js';
-import { flag, list, singleValue } from '../argument-types.js';
-import { awaitAddressAllocation } from '../await-address-allocation.js';
+} from '../address-arguments.ts';
+import { flag, list, singleValue } from '../argument-types.ts';
+import { awaitAddressAllocation } from '../await-address-allocation.ts';
 import {
   type CommandContext,
   CommandUsageError,
   defineChangeCommand,
-} from '../command-interface.js';
-import { assertDnsEnabled } from './dns.js';
+} from '../command-interface.ts';
+import { assertDnsEnabled } from './dns.ts';
 
 const addressList = (describe: string) => ({
   ...list(describe),

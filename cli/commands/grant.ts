@@ -1,8 +1,8 @@
 /** `weave grant` lets a worker run a protected name or a Docker network, or withdraws that. */
-import { GrantEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import { flag, list, required } from '../argument-types.js';
-import { defineChangeCommand } from '../command-interface.js';
-import { fetchReportAfterChange } from './allow.js';
+import { GrantEndpoints } from '../../lib/api/allow-and-route-endpoints.ts';
+import { flag, list, required } from '../argument-types.ts';
+import { defineChangeCommand } from '../command-interface.ts';
+import { fetchReportAfterChange } from './allow.ts';
 
 export const grant = defineChangeCommand({
   command: 'grant <HOST> <NAME..>',

@@ -1,10 +1,10 @@
 /** The IPAM commands: `weave ipam check`, `weave prime` and `weave rmpeer`. */
 
-import type { TextChangeReply } from '../../lib/api/router-client.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { formatProblem } from '../../lib/core/problem.js';
-import { flag, list } from '../argument-types.js';
-import { awaitAddressAllocation } from '../await-address-allocation.js';
+import type { TextChangeReply } from '../../lib/api/router-client.ts';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { formatProblem } from '../../lib/core/problem.ts';
+import { flag, list } from '../argument-types.ts';
+import { awaitAddressAllocation } from '../await-address-allocation.ts';
 import {
   CliCommandError,
   defineChangeCommand,
@@ -12,7 +12,7 @@ import {
   joinLines,
   printResult,
   toFailureOrRethrow,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 
 const OWNS_NOTHING =
   "owns no addresses, so there is nothing to do; 'weave status ipam' lists the owners";

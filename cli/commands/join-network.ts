@@ -4,34 +4,34 @@
  * command can be repeated after a success or an interruption.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.ts';
 import {
   JOIN_ENDPOINT,
   type JoinStanding,
   NETWORK_WIDE_OPTION_NAMES,
   type NetworkWideOptions,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
-} from '../../lib/api/join/join-endpoints.js';
+} from '../../lib/api/join/join-endpoints.ts';
 import {
   compareTokenWithMembership,
   findHandOverCaKey,
   isForUnencryptedNetwork,
   parseJoinToken,
-} from '../../lib/api/join/token.js';
-import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
-import { ApiResponseError } from '../../lib/api/transport.js';
-import { toHex } from '../../lib/core/bytes.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+} from '../../lib/api/join/token.ts';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.ts';
+import { ApiResponseError } from '../../lib/api/transport.ts';
+import { toHex } from '../../lib/core/bytes.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import {
   isPrivateTarget,
   parseTargetAddress,
   parseTargetHost,
   replaceTargetPort,
-} from '../../lib/core/peer-target-address.js';
-import { sh } from '../../lib/core/shell.js';
-import { problemsOf } from '../../lib/health/problem-list.js';
-import { HOST_UNREACHABLE } from '../../lib/health/problems.js';
-import { waitForFirstPeerConnection } from '../after-launch.js';
+} from '../../lib/core/peer-target-address.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { problemsOf } from '../../lib/health/problem-list.ts';
+import { HOST_UNREACHABLE } from '../../lib/health/problems.ts';
+import { waitForFirstPeerConnection } from '../after-launch.ts';
 import {
   CliCommandError,
   type CommandContext,
@@ -39,16 +39,16 @@ import {
   IssuerUnreachableError,
   toCliCommandError,
   toFailureOrRethrow,
-} from '../command-interface.js';
-import type { AcceptedJoin } from '../host-actions.js';
-import { formatPublicAddress } from '../request-join-invitation.js';
-import { findOptionValue, removeOptionFromArgs } from '../router-arguments.js';
+} from '../command-interface.ts';
+import type { AcceptedJoin } from '../host-actions.ts';
+import { formatPublicAddress } from '../request-join-invitation.ts';
+import { findOptionValue, removeOptionFromArgs } from '../router-arguments.ts';
 import {
   checkHostRequirements,
   fetchRunningSettings,
   launchRouter,
   parseLaunchRequest,
-} from './launch.js';
+} from './launch.ts';
 
 /** How long a new member waits for its first connection, which normally takes a second or two. */
 const CONNECT_TIMEOUT_MS = 15_000;

@@ -5,30 +5,30 @@
  * visible to all local users. The protocol is in lib/api/join/exchange.ts.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.ts';
 import {
   LIST_JOIN_TOKENS_ENDPOINT,
   MAX_ISSUER_ADDRESSES,
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
   REVOKE_JOIN_TOKEN_ENDPOINT,
-} from '../../lib/api/join/join-endpoints.js';
-import { parseJoinToken, TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { toHex } from '../../lib/core/bytes.js';
-import { nameSuffixOf } from '../../lib/core/domain-name.js';
-import { parseDuration } from '../../lib/core/duration.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { unwrapSecret } from '../../lib/core/pasted-text.js';
+} from '../../lib/api/join/join-endpoints.ts';
+import { parseJoinToken, TOKEN_ID_PATTERN } from '../../lib/api/join/token.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { toHex } from '../../lib/core/bytes.ts';
+import { nameSuffixOf } from '../../lib/core/domain-name.ts';
+import { parseDuration } from '../../lib/core/duration.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import { unwrapSecret } from '../../lib/core/pasted-text.ts';
 import {
   getTargetPortOrDefault,
   isPrivateTarget,
   parseTargetAddress,
-} from '../../lib/core/peer-target-address.js';
-import { sh } from '../../lib/core/shell.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { waitForOverlayAddress } from '../after-launch.js';
-import { flag, list, local, optional, repeatedValue, required, value } from '../argument-types.js';
+} from '../../lib/core/peer-target-address.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
+import { waitForOverlayAddress } from '../after-launch.ts';
+import { flag, list, local, optional, repeatedValue, required, value } from '../argument-types.ts';
 import {
   assertRoot,
   type CommandContext,
@@ -37,20 +37,20 @@ import {
   defineCommand,
   joinLines,
   printResult,
-} from '../command-interface.js';
-import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
-import { formatTokenTable } from '../format-membership.js';
-import { type JoinInvitation, requestJoinInvitation } from '../request-join-invitation.js';
+} from '../command-interface.ts';
+import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.ts';
+import { formatTokenTable } from '../format-membership.ts';
+import { type JoinInvitation, requestJoinInvitation } from '../request-join-invitation.ts';
 import {
   findOptionValue,
   isSwitchOn,
   removeOptionFromArgs,
   withTwoDashes,
-} from '../router-arguments.js';
-import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
-import { completeHandOver } from './complete-hand-over.js';
-import { type JoinPlan, joinNetwork } from './join-network.js';
-import { findHost } from './members.js';
+} from '../router-arguments.ts';
+import { warnIfUnjoinable } from '../warn-if-unjoinable.ts';
+import { completeHandOver } from './complete-hand-over.ts';
+import { type JoinPlan, joinNetwork } from './join-network.ts';
+import { findHost } from './members.ts';
 
 /** Maximum number of hosts to name in one sentence. */
 const MAX_NAMES = 20;

@@ -5,22 +5,22 @@
  * Source: spec/weave-net-2/cli.md 4 "launch".
  */
 
-import { DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.js';
+import { DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.ts';
 import {
   type LaunchPlan,
   type RequestedSettings,
   type RunningSettings,
   SETTINGS_ENDPOINT,
-} from '../../lib/api/settings-endpoint.js';
+} from '../../lib/api/settings-endpoint.ts';
 import {
   ApiErrorStatus,
   ApiResponseError,
   RouterUnreachableError,
-} from '../../lib/api/transport.js';
-import { unwrapGeneratedPassword } from '../../lib/core/crypto/network-password.js';
-import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import { waitForFirstPeerConnection } from '../after-launch.js';
-import { list, optional } from '../argument-types.js';
+} from '../../lib/api/transport.ts';
+import { unwrapGeneratedPassword } from '../../lib/core/crypto/network-password.ts';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { waitForFirstPeerConnection } from '../after-launch.ts';
+import { list, optional } from '../argument-types.ts';
 import {
   assertRoot,
   CliCommandError,
@@ -28,24 +28,24 @@ import {
   defineChangeCommand,
   EXIT_CODES,
   ignoreRouterError,
-} from '../command-interface.js';
-import { listSettingsToApply } from '../compare-launch-settings.js';
-import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.js';
-import { isAwaitingFirstPeer } from '../doctor/firewall-checks.js';
-import type { LaunchedRouter, LaunchRequest } from '../host-actions.js';
+} from '../command-interface.ts';
+import { listSettingsToApply } from '../compare-launch-settings.ts';
+import { waitAndDescribeOverlayAddress } from '../describe-overlay-address.ts';
+import { isAwaitingFirstPeer } from '../doctor/firewall-checks.ts';
+import type { LaunchedRouter, LaunchRequest } from '../host-actions.ts';
 import {
   explainAddingHosts,
   formatJoinAddresses,
   formatJoinCommand,
   inviteFirstHost,
-} from '../request-join-invitation.js';
+} from '../request-join-invitation.ts';
 import {
   findOptionValue,
   isSwitchOn,
   removeOptionFromArgs,
   withTwoDashes,
-} from '../router-arguments.js';
-import { warnIfUnjoinable } from '../warn-if-unjoinable.js';
+} from '../router-arguments.ts';
+import { warnIfUnjoinable } from '../warn-if-unjoinable.ts';
 
 const START_TIMEOUT_MS = 30_000;
 /** A take-over waits up to 75 s for its test connections. See router/upgrade/take-over.ts. */

@@ -5,16 +5,16 @@
  */
 
 import type { Argv } from 'yargs';
-import { quoteNickname, spellHostName } from '../../lib/api/host-labels.js';
+import { quoteNickname, spellHostName } from '../../lib/api/host-labels.ts';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   type ChangeMembersRequest,
   type MembersChangePreview,
   RENAME_HOST_ENDPOINT,
-} from '../../lib/api/membership-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { parseDuration } from '../../lib/core/duration.js';
-import { flag, list, required, value } from '../argument-types.js';
+} from '../../lib/api/membership-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { parseDuration } from '../../lib/core/duration.ts';
+import { flag, list, required, value } from '../argument-types.ts';
 import {
   type ArgsOf,
   type ChangeOutcome,
@@ -25,13 +25,13 @@ import {
   defineCommand,
   type HandlerArgs,
   joinLines,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 import {
   formatChangePreview,
   formatChangeResult,
   isNothingToDo,
   listLabels,
-} from '../format-membership.js';
+} from '../format-membership.ts';
 
 /** Declares the options that `remove` and `password rotate` share. */
 const declareChangeOptions = (yargs: Argv<HandlerArgs>) =>

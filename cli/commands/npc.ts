@@ -1,12 +1,12 @@
 /** `weave npc explain` and `weave status npc` show the Kubernetes network policies on this host. */
-import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.js';
-import { optional, required } from '../argument-types.js';
+import { PolicyEndpoints } from '../../lib/api/network-policy-endpoints.ts';
+import { optional, required } from '../argument-types.ts';
 import {
   type CommandContext,
   defineCommand,
   joinLines,
   printResult,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 
 const explain = defineCommand({
   command: 'explain <FROM> <TO> [PORT]',

@@ -6,28 +6,28 @@ import {
   MIN_PING_BYTES,
   PING_ENDPOINT,
   type PingTarget,
-} from '../../lib/api/probe-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
+} from '../../lib/api/probe-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.ts';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../lib/health/find-endpoint.js';
-import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/host-health.js';
-import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.js';
-import { flag, numberValue, required } from '../argument-types.js';
-import { assertOnOverlay } from '../assert-on-overlay.js';
-import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
+} from '../../lib/health/find-endpoint.ts';
+import { describeAbsentHosts, listAbsentHosts } from '../../lib/health/host-health.ts';
+import { appendHostProblem, formatSetMtuCommand } from '../../lib/health/problem-list.ts';
+import { flag, numberValue, required } from '../argument-types.ts';
+import { assertOnOverlay } from '../assert-on-overlay.ts';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.ts';
 import {
   CliCommandError,
   type CommandContext,
   defineCommand,
   EXIT_CODES,
   printResult,
-} from '../command-interface.js';
-import { describeReplicas } from '../describe-replicas.js';
-import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.js';
+} from '../command-interface.ts';
+import { describeReplicas } from '../describe-replicas.ts';
+import { describeLink, findMeshRoute, getLinkDetails } from '../mesh-path.ts';
 
 const DEFAULT_COUNT = 4;
 const MAX_COUNT = 10_000;

@@ -4,29 +4,29 @@
  * Source: spec/weave-net-2/cli.md 5.
  */
 
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
 import {
   type WorkloadAttachmentInfo,
   WorkloadEndpoints,
-} from '../../lib/api/workload-endpoints.js';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
+} from '../../lib/api/workload-endpoints.ts';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
 import {
   findAttachments,
   formatHostLabel,
   isPod,
   workloadDisplayName,
-} from '../../lib/health/find-endpoint.js';
-import { listWorkloads } from '../../lib/health/list-workloads.js';
-import { flag, list } from '../argument-types.js';
-import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
+} from '../../lib/health/find-endpoint.ts';
+import { listWorkloads } from '../../lib/health/list-workloads.ts';
+import { flag, list } from '../argument-types.ts';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.ts';
 import {
   type CommandContext,
   defineCommand,
   joinLines,
   printResult,
-} from '../command-interface.js';
-import { formatTable } from '../format-table.js';
+} from '../command-interface.ts';
+import { formatTable } from '../format-table.ts';
 
 const MAX_NAMED_HOSTS = 5;
 const COLUMNS = ['NAME', 'PROJECT', 'HOST', 'STATE', 'ADDRESS', 'DNS NAME', 'NETWORKS'];

@@ -1,8 +1,8 @@
 /** `weave publish` leads a port of a public server to another host, and lists or removes that. */
-import { PublicationEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import { formatPublication } from '../../lib/api/status-report.js';
-import { flag, optional } from '../argument-types.js';
-import { defineChangeCommand, EXIT_CODES } from '../command-interface.js';
+import { PublicationEndpoints } from '../../lib/api/allow-and-route-endpoints.ts';
+import { formatPublication } from '../../lib/api/status-report.ts';
+import { flag, optional } from '../argument-types.ts';
+import { defineChangeCommand, EXIT_CODES } from '../command-interface.ts';
 
 export const publish = defineChangeCommand({
   command: 'publish [FROM] [TO]',

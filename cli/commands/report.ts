@@ -3,8 +3,8 @@
  * Source: spec/weave-net-2/cli.md 5, spec/weave-net-2/http-api.md 8.
  */
 
-import { singleValue } from '../argument-types.js';
-import { defineCommand } from '../command-interface.js';
+import { singleValue } from '../argument-types.ts';
+import { defineCommand } from '../command-interface.ts';
 
 export const report = defineCommand({
   command: 'report',

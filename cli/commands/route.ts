@@ -13,12 +13,12 @@ import {
   LanRouteEndpoints,
   NO_EXIT_NODE,
   type RouteGatewayInfo,
-} from '../../lib/api/allow-and-route-endpoints.js';
-import { DEFAULT_DB_PREFIX, StateFileName } from '../../lib/api/host-resource-names.js';
-import { readServiceUnit } from '../../lib/api/io/service-unit.js';
-import { formatProblem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { flag, required, value } from '../argument-types.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
+import { DEFAULT_DB_PREFIX, StateFileName } from '../../lib/api/host-resource-names.ts';
+import { readServiceUnit } from '../../lib/api/io/service-unit.ts';
+import { formatProblem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { flag, required, value } from '../argument-types.ts';
 import {
   type ChangeOutcome,
   type CommandContext,
@@ -26,9 +26,9 @@ import {
   defineCommand,
   joinLines,
   printResult,
-} from '../command-interface.js';
-import { checkRoutes } from '../doctor/data-sources.js';
-import { fetchReportAfterChange } from './allow.js';
+} from '../command-interface.ts';
+import { checkRoutes } from '../doctor/data-sources.ts';
+import { fetchReportAfterChange } from './allow.ts';
 
 const NETWORK = required(
   `an IPv4 network that the gateway has a route to, such as 192.168.1.0/24, or '${EXIT_ROUTE}' to let other hosts reach the Internet through this host`,

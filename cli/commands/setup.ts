@@ -4,7 +4,7 @@ import {
   CliCommandError,
   defineChangeCommand,
   EXIT_CODES,
-} from '../command-interface.js';
+} from '../command-interface.ts';
 
 export const setup = defineChangeCommand({
   command: 'setup',

@@ -1,17 +1,17 @@
 /** `weave status [VIEW]` prints the state of the network. Source: spec/weave-net-2/cli.md 5. */
-import { OverviewEndpoints } from '../../lib/api/network-overview.js';
-import type { RouterClient } from '../../lib/api/router-client.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
-import { flag } from '../argument-types.js';
-import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
+import { OverviewEndpoints } from '../../lib/api/network-overview.ts';
+import type { RouterClient } from '../../lib/api/router-client.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
+import { flag } from '../argument-types.ts';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.ts';
 import {
   type CommandContext,
   defineCommand,
   failIfRouterUnreachable,
   toFailureOrRethrow,
-} from '../command-interface.js';
-import { formatStatusSummary } from '../status-summary.js';
-import { printPolicyStatus } from './npc.js';
+} from '../command-interface.ts';
+import { formatStatusSummary } from '../status-summary.ts';
+import { printPolicyStatus } from './npc.ts';
 
 /**
  * Maps each argument of `weave status VIEW` to the field of the router's JSON report that contains

@@ -1,21 +1,21 @@
 /** Implements `weave stop` and `weave reset`. Source: spec/weave-net-2/cli.md 4 "stop, reset". */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
-import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.js';
-import { errorText } from '../../lib/core/errors.js';
-import { sh } from '../../lib/core/shell.js';
-import { isRevokedStatus } from '../../lib/health/connection-problems.js';
-import { getMembershipState } from '../../lib/health/host-health.js';
-import { flag } from '../argument-types.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.ts';
+import { LIST_JOIN_TOKENS_ENDPOINT } from '../../lib/api/join/join-endpoints.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { isRevokedStatus } from '../../lib/health/connection-problems.ts';
+import { getMembershipState } from '../../lib/health/host-health.ts';
+import { flag } from '../argument-types.ts';
 import {
   assertRoot,
   CliCommandError,
   type CommandContext,
   defineChangeCommand,
-} from '../command-interface.js';
-import type { RetiredPasswordFile } from '../host-actions.js';
-import { confirmAdminLoss } from './confirm-admin-loss.js';
-import { findRunningRouter, type RunningRouter } from './launch.js';
+} from '../command-interface.ts';
+import type { RetiredPasswordFile } from '../host-actions.ts';
+import { confirmAdminLoss } from './confirm-admin-loss.ts';
+import { findRunningRouter, type RunningRouter } from './launch.ts';
 
 const STOP_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;

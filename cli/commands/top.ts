@@ -6,14 +6,14 @@ import {
   type HostStatusSummary,
   type NetworkOverview,
   OverviewEndpoints,
-} from '../../lib/api/network-overview.js';
-import { formatBitRate, formatHostState, formatLatency } from '../../lib/api/overview-format.js';
-import type { FlowReport } from '../../lib/api/status-report.js';
-import { compareSeverities } from '../../lib/core/problem.js';
-import { numberValue } from '../argument-types.js';
-import { defineCommand, joinLines } from '../command-interface.js';
-import { formatTable } from '../format-table.js';
-import { formatProblemList } from '../status-summary.js';
+} from '../../lib/api/network-overview.ts';
+import { formatBitRate, formatHostState, formatLatency } from '../../lib/api/overview-format.ts';
+import type { FlowReport } from '../../lib/api/status-report.ts';
+import { compareSeverities } from '../../lib/core/problem.ts';
+import { numberValue } from '../argument-types.ts';
+import { defineCommand, joinLines } from '../command-interface.ts';
+import { formatTable } from '../format-table.ts';
+import { formatProblemList } from '../status-summary.ts';
 
 const DEFAULT_SECONDS = 2;
 const COLUMNS = ['HOST', 'ADDRESS', 'STATE', 'RTT', 'LOSS', 'SENT', 'RECEIVED'] as const;

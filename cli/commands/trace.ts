@@ -5,53 +5,53 @@ import {
   AllowRuleEndpoints,
   LanRouteEndpoints,
   PublicationEndpoints,
-} from '../../lib/api/allow-and-route-endpoints.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
 import {
   type Delivery,
   PolicyEndpoints,
   type PolicyExplanationReply,
   type PortSpec,
   parsePort,
-} from '../../lib/api/network-policy-endpoints.js';
-import { FirewallProbeEndpoints, PING_ENDPOINT } from '../../lib/api/probe-endpoints.js';
-import { isFeatureDisabledError } from '../../lib/api/router-client.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.js';
+} from '../../lib/api/network-policy-endpoints.ts';
+import { FirewallProbeEndpoints, PING_ENDPOINT } from '../../lib/api/probe-endpoints.ts';
+import { isFeatureDisabledError } from '../../lib/api/router-client.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { ApiResponseError, RouterUnreachableError } from '../../lib/api/transport.ts';
 import {
   type WorkloadAttachmentInfo,
   WorkloadEndpoints,
-} from '../../lib/api/workload-endpoints.js';
-import { cidrContains, isIpv6, parseCidr, parseIp } from '../../lib/core/ip.js';
-import { createSkippedCheck, type Problem } from '../../lib/core/problem.js';
+} from '../../lib/api/workload-endpoints.ts';
+import { cidrContains, isIpv6, parseCidr, parseIp } from '../../lib/core/ip.ts';
+import { createSkippedCheck, type Problem } from '../../lib/core/problem.ts';
 import {
   formatHostLabel,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../lib/health/find-endpoint.js';
+} from '../../lib/health/find-endpoint.ts';
 import {
   describeAbsentHost,
   describeAbsentHosts,
   listAbsentHosts,
-} from '../../lib/health/host-health.js';
-import { appendHostProblem, formatProblemLines } from '../../lib/health/problem-list.js';
-import { chooseSharedSubnet } from '../../lib/health/shared-subnets.js';
-import { optional, required } from '../argument-types.js';
-import { assertOnOverlay } from '../assert-on-overlay.js';
-import { askOtherHosts, checkLiveness } from '../check-peer-liveness.js';
+} from '../../lib/health/host-health.ts';
+import { appendHostProblem, formatProblemLines } from '../../lib/health/problem-list.ts';
+import { chooseSharedSubnet } from '../../lib/health/shared-subnets.ts';
+import { optional, required } from '../argument-types.ts';
+import { assertOnOverlay } from '../assert-on-overlay.ts';
+import { askOtherHosts, checkLiveness } from '../check-peer-liveness.ts';
 import {
   type CommandContext,
   defineCommand,
   EXIT_CODES,
   printResult,
-} from '../command-interface.js';
-import { describeClosedPort } from '../describe-closed-port.js';
-import { describeReplicas } from '../describe-replicas.js';
+} from '../command-interface.ts';
+import { describeClosedPort } from '../describe-closed-port.ts';
+import { describeReplicas } from '../describe-replicas.ts';
 import {
   buildTraceProbe,
   diagnoseFirewallDrops,
   type TracedFlow,
-} from '../doctor/firewall-checks.js';
-import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.js';
+} from '../doctor/firewall-checks.ts';
+import { buildPathHops, describeLink, describeRelays, findMeshRoute } from '../mesh-path.ts';
 
 const DEFAULT_PORT = 443;
 

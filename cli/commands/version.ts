@@ -2,7 +2,7 @@
  * `weave version` prints the version of the running router, or the installed version if none is
  * running.
  */
-import { defineCommand, ignoreRouterError, printResult } from '../command-interface.js';
+import { defineCommand, ignoreRouterError, printResult } from '../command-interface.ts';
 
 export const version = defineCommand({
   command: 'version',

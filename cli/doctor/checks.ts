@@ -6,20 +6,20 @@
 import {
   formatDeniedTraffic,
   type RuleTargetProbeResult,
-} from '../../lib/api/allow-and-route-endpoints.js';
-import { formatOpenSubnet } from '../../lib/api/overview-format.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { RouterUnreachableError } from '../../lib/api/transport.js';
-import { errorText } from '../../lib/core/errors.js';
-import { isPrivateAddress, parseEndpoint } from '../../lib/core/ip.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
+import { formatOpenSubnet } from '../../lib/api/overview-format.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { RouterUnreachableError } from '../../lib/api/transport.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { isPrivateAddress, parseEndpoint } from '../../lib/core/ip.ts';
 import {
   formatTargetArgument,
   getTargetPortOrDefault,
   parseTargetAddress,
   parseTargetHost,
   replaceTargetPort,
-} from '../../lib/core/peer-target-address.js';
-import { adviseOnPod, chooseAdvice } from '../../lib/core/pod-advice.js';
+} from '../../lib/core/peer-target-address.ts';
+import { adviseOnPod, chooseAdvice } from '../../lib/core/pod-advice.ts';
 import {
   areaOf,
   createPassedCheck,
@@ -27,34 +27,34 @@ import {
   fixByCommand,
   type Problem,
   removeDuplicateProblems,
-} from '../../lib/core/problem.js';
-import { CONFIG_INVALID } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.js';
+} from '../../lib/core/problem.ts';
+import { CONFIG_INVALID } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
+import { explainConnectionError, getPeerUdpPort } from '../../lib/health/connection-problems.ts';
 import {
   ABSENT_STATES,
   assessHostHealth,
   countHosts,
   HOST_AREA,
-} from '../../lib/health/host-health.js';
+} from '../../lib/health/host-health.ts';
 import {
   explainNotReady,
   isCutOff,
   mayLeaveTargetOpen,
   problemsOf,
-} from '../../lib/health/problem-list.js';
-import { RULE_BYPASSED } from '../../lib/health/problems.js';
-import { CliCommandError } from '../command-interface.js';
-import type { DoctorDataSources } from './data-sources.js';
+} from '../../lib/health/problem-list.ts';
+import { RULE_BYPASSED } from '../../lib/health/problems.ts';
+import { CliCommandError } from '../command-interface.ts';
+import type { DoctorDataSources } from './data-sources.ts';
 import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   formatForwardingCommand,
   isAwaitingFirstPeer,
   JOIN_AREA,
-} from './firewall-checks.js';
-import { NO_ROUTER, SELF_TEST_FAILED, SINGLE_PUBLIC_HOST } from './problems.js';
+} from './firewall-checks.ts';
+import { NO_ROUTER, SELF_TEST_FAILED, SINGLE_PUBLIC_HOST } from './problems.ts';
 
 /** Maximum number of entries of one kind. `weave allow` prints the full lists. */
 const MAX_SHOWN = 5;

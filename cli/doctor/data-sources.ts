@@ -8,13 +8,13 @@ import {
   ExitNodeEndpoints,
   PublicationEndpoints,
   ROUTE_CHECK_ENDPOINT,
-} from '../../lib/api/allow-and-route-endpoints.js';
-import { FirewallProbeEndpoints, type ProbePacket } from '../../lib/api/probe-endpoints.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { checkLiveness } from '../check-peer-liveness.js';
-import type { CommandContext } from '../command-interface.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
+import { FirewallProbeEndpoints, type ProbePacket } from '../../lib/api/probe-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { checkLiveness } from '../check-peer-liveness.ts';
+import type { CommandContext } from '../command-interface.ts';
 
 export function createDoctorDataSources({ host, router, printNote }: CommandContext) {
   return {

@@ -4,13 +4,13 @@
  * host/firewall/probe-firewall.ts.
  */
 
-import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
+import type { FirewallDrop, PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.ts';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../../lib/api/workload-endpoints.js';
+} from '../../lib/api/workload-endpoints.ts';
 import {
   cidrContains,
   FAMILIES,
@@ -23,21 +23,21 @@ import {
   parseEndpoint,
   parseIp,
   stripPrefixLength,
-} from '../../lib/core/ip.js';
-import { MAX_LANES } from '../../lib/core/limits.js';
-import { getLaneUdpPort } from '../../lib/core/mesh-ports.js';
-import { fixByCommand, type Problem } from '../../lib/core/problem.js';
-import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
+} from '../../lib/core/ip.ts';
+import { MAX_LANES } from '../../lib/core/limits.ts';
+import { getLaneUdpPort } from '../../lib/core/mesh-ports.ts';
+import { fixByCommand, type Problem } from '../../lib/core/problem.ts';
+import { FIREWALL_BLOCKS, FIREWALL_RESTRICTS } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
 import {
   getPeerUdpPort,
   isConnectionOverTcp,
   isFastdpHeartbeatMissing,
   isPeerUnresponsive,
-} from '../../lib/health/connection-problems.js';
-import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.js';
-import { assessHostHealth } from '../../lib/health/host-health.js';
-import type { HostInspector } from '../host-actions.js';
+} from '../../lib/health/connection-problems.ts';
+import type { ResolvedEndpoint } from '../../lib/health/find-endpoint.ts';
+import { assessHostHealth } from '../../lib/health/host-health.ts';
+import type { HostInspector } from '../host-actions.ts';
 
 /** What a firewall rule matches. A field that is left out matches everything. */
 interface RuleMatch {

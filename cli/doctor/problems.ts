@@ -1,6 +1,6 @@
 /** The kinds of problems that only the probes of `weave doctor` find. */
-import { adviseOnPod } from '../../lib/core/pod-advice.js';
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { adviseOnPod } from '../../lib/core/pod-advice.ts';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const NO_ROUTER = defineFault('no-router', {
   meaning: 'No router is running on this host, or none can start.',

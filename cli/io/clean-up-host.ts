@@ -4,11 +4,11 @@
  */
 
 import { spawnSync } from 'node:child_process';
-import { DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
-import { listStateFiles, removeStateFiles } from '../../lib/api/io/state-files.js';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { CliCommandError } from '../command-interface.js';
-import { readConfiguredDbPrefix } from './configured-db-prefix.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { listStateFiles, removeStateFiles } from '../../lib/api/io/state-files.ts';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
+import { CliCommandError } from '../command-interface.ts';
+import { readConfiguredDbPrefix } from './configured-db-prefix.ts';
 
 /**
  * Path of the cleanup program, which finds and removes every kind of resource that a router

@@ -3,15 +3,15 @@ import { spawnSync } from 'node:child_process';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
-import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.js';
-import { errorText } from '../../lib/core/errors.js';
-import { CliCommandError } from '../command-interface.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_LOG_PATH } from '../../lib/api/host-resource-names.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { CliCommandError } from '../command-interface.ts';
 import {
   redactCommandOutput,
   redactConfigFile,
   redactLog,
   redactResolvConf,
-} from '../redact-bugreport.js';
+} from '../redact-bugreport.ts';
 
 const COMMAND_TIMEOUT_MS = 10_000;
 /**

@@ -20,11 +20,11 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname } from 'node:path';
-import { COMPOSE_MARKER_DIR } from '../../lib/api/host-resource-names.js';
-import { formatPlaces, type HeldNetwork, type Place } from '../../lib/api/placement-endpoints.js';
-import { sh } from '../../lib/core/shell.js';
-import { truncateText } from '../../lib/core/untrusted-text.js';
-import { CliCommandError, joinLines } from '../command-interface.js';
+import { COMPOSE_MARKER_DIR } from '../../lib/api/host-resource-names.ts';
+import { formatPlaces, type HeldNetwork, type Place } from '../../lib/api/placement-endpoints.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { truncateText } from '../../lib/core/untrusted-text.ts';
+import { CliCommandError, joinLines } from '../command-interface.ts';
 
 export interface Build {
   readonly additional_contexts?: Record<string, string>;

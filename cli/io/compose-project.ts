@@ -10,12 +10,12 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, realpathSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import { SETTINGS_LABEL } from '../../lib/api/placement-endpoints.js';
-import { toProjectLabel } from '../../lib/core/compose-labels.js';
-import { isContainerId } from '../../lib/core/containers.js';
-import { DOCKER_GATEWAY_BRIDGE, type GatewayNetwork } from '../../lib/core/docker-gateway.js';
-import { sh } from '../../lib/core/shell.js';
-import { truncateText } from '../../lib/core/untrusted-text.js';
+import { SETTINGS_LABEL } from '../../lib/api/placement-endpoints.ts';
+import { toProjectLabel } from '../../lib/core/compose-labels.ts';
+import { isContainerId } from '../../lib/core/containers.ts';
+import { DOCKER_GATEWAY_BRIDGE, type GatewayNetwork } from '../../lib/core/docker-gateway.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { truncateText } from '../../lib/core/untrusted-text.ts';
 import {
   type Build,
   chooseOverride,
@@ -26,7 +26,7 @@ import {
   readOverride,
   repeat,
   splitOverride,
-} from './compose-override.js';
+} from './compose-override.ts';
 
 export interface ComposeNetwork {
   /** The name in Docker, which normally starts with the project's. */

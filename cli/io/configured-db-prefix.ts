@@ -1,7 +1,7 @@
 /** Finds the state files of a router that is not running. */
 import { existsSync, readFileSync } from 'node:fs';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
-import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.ts';
 
 /**
  * Returns the `db-prefix` from the host's config file, where `weave launch` saves it, or else the

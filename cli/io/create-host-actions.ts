@@ -7,24 +7,24 @@ import { existsSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
-import { createHttpTransport } from '../../lib/api/io/http-transport.js';
-import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
-import { removeStateFiles } from '../../lib/api/io/state-files.js';
-import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
-import { ApiErrorStatus } from '../../lib/api/transport.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
-import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.js';
-import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { findUnmetRouterRequirement } from '../../lib/core/io/router-requirements.js';
-import { makePathOptionsAbsolute } from '../absolute-path-options.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
-import type { HostActions, LaunchRequest } from '../host-actions.js';
-import { cleanUpHost, findLeftoverResources } from './clean-up-host.js';
-import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.js';
-import { buildDaemonEnvironment } from './daemon-environment.js';
-import { hostInspector, probePeer } from './doctor-probes.js';
-import { comesFromClone } from './installation-origin.js';
+import { DEFAULT_CONFIG_PATH, DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { createHttpTransport } from '../../lib/api/io/http-transport.ts';
+import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.ts';
+import { removeStateFiles } from '../../lib/api/io/state-files.ts';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.ts';
+import { ApiErrorStatus } from '../../lib/api/transport.ts';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.ts';
+import { findContainerHostsFile } from '../../lib/core/etc-hosts/io/container-hosts-file.ts';
+import { readPackageVersion, resolvePackageFile } from '../../lib/core/io/package-file.ts';
+import { findUnmetRouterRequirement } from '../../lib/core/io/router-requirements.ts';
+import { makePathOptionsAbsolute } from '../absolute-path-options.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
+import type { HostActions, LaunchRequest } from '../host-actions.ts';
+import { cleanUpHost, findLeftoverResources } from './clean-up-host.ts';
+import { collectHostDiagnostics, saveBugReportFile } from './collect-bugreport.ts';
+import { buildDaemonEnvironment } from './daemon-environment.ts';
+import { hostInspector, probePeer } from './doctor-probes.ts';
+import { comesFromClone } from './installation-origin.ts';
 import {
   isLoggingTo,
   removeLaunchSettings,
@@ -33,12 +33,12 @@ import {
   saveSettingsAndStartRouter,
   usesHostConfigFile,
   waitForStartingService,
-} from './launch-daemon.js';
-import { withLaunchLock } from './launch-lock.js';
-import { confirm, readJoinToken, readText } from './prompts.js';
-import { askToJoin } from './request-join.js';
-import { hasStateOfOnlyAdmin } from './stopped-admin.js';
-import { detectUnderlayAddresses } from './underlay-address.js';
+} from './launch-daemon.ts';
+import { withLaunchLock } from './launch-lock.ts';
+import { confirm, readJoinToken, readText } from './prompts.ts';
+import { askToJoin } from './request-join.ts';
+import { hasStateOfOnlyAdmin } from './stopped-admin.ts';
+import { detectUnderlayAddresses } from './underlay-address.ts';
 
 const DNS_TIMEOUT_MS = 2000;
 const DNS_TRIES = 2;
@@ -71,7 +71,7 @@ export function createHostActions(): HostActions {
     version: readPackageVersion(import.meta.url),
     installCniPlugin: async (dir, options) => {
       // Load this on demand, because it needs zod, which would slow down every command.
-      const { CNI_INSTALL_DIRECTORIES, installCniPlugin } = await import('./install-cni-plugin.js');
+      const { CNI_INSTALL_DIRECTORIES, installCniPlugin } = await import('./install-cni-plugin.ts');
       const given = dir === null ? {} : { binDir: dir };
       return installCniPlugin({ ...CNI_INSTALL_DIRECTORIES, ...given }, options);
     },

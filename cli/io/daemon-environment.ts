@@ -1,5 +1,5 @@
 /** Builds the environment for the router process that `weave launch` starts. */
-import type { LaunchRequest } from '../host-actions.js';
+import type { LaunchRequest } from '../host-actions.ts';
 
 /**
  * Returns the environment for the router process. The network password is passed in the

@@ -7,18 +7,18 @@ import {
   DEFAULT_CONFIG_PATH,
   type RouterExitRecord,
   StateFileName,
-} from '../../lib/api/host-resource-names.js';
-import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/slow-link-connect-options.js';
-import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
-import { readTextIfExists } from '../../lib/core/io/tolerant-read.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import type { ConnectionError } from '../../lib/health/connection-problems.js';
-import type { HostInspector } from '../host-actions.js';
-import { readConfiguredDbPrefix } from './configured-db-prefix.js';
-import { findIpv4DefaultRouteDevice } from './default-route.js';
-import { detectUnderlayCidr } from './underlay-address.js';
+} from '../../lib/api/host-resource-names.ts';
+import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.ts';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../lib/api/io/slow-link-connect-options.ts';
+import { readSockets, SocketState } from '../../lib/core/io/socket-table.ts';
+import { readTextIfExists } from '../../lib/core/io/tolerant-read.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import type { ConnectionError } from '../../lib/health/connection-problems.ts';
+import type { HostInspector } from '../host-actions.ts';
+import { readConfiguredDbPrefix } from './configured-db-prefix.ts';
+import { findIpv4DefaultRouteDevice } from './default-route.ts';
+import { detectUnderlayCidr } from './underlay-address.ts';
 
 const MAX_FAULT_CHARS = 300;
 const PEER_TIMEOUT_MS = 5000;

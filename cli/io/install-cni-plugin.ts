@@ -10,16 +10,16 @@ import {
   type ConflistSettings,
   findConflistProblems,
   updateConflist,
-} from '../../lib/api/cni-conflist-update.js';
+} from '../../lib/api/cni-conflist-update.ts';
 import {
   CNI_PLUGIN_NAMES,
   CONFLIST_FILE,
   LEGACY_CNI_CONFIG_FILE,
-} from '../../lib/api/host-resource-names.js';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { replaceFileSync } from '../../lib/core/io/replace-file.js';
-import { sh } from '../../lib/core/shell.js';
-import type { CniInstallResult } from '../host-actions.js';
+} from '../../lib/api/host-resource-names.ts';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
+import { replaceFileSync } from '../../lib/core/io/replace-file.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { CniInstallResult } from '../host-actions.ts';
 
 /** Path of the compiled plugin, dist/workloads/cni/plugin/weave-net.cjs. */
 const PLUGIN = resolvePackageFile(import.meta.url, 'dist/workloads/cni/plugin/weave-net.cjs');

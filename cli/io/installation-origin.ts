@@ -1,7 +1,7 @@
 /** Tells a clone from a package, so that printed advice names the commands that the user has. */
 import { existsSync } from 'node:fs';
-import { SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
+import { SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.ts';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
 
 /** The file that marks an installation by `npm start`, in its tree; see link-files.sh. */
 export const CLONE_MARKER = 'from-clone';

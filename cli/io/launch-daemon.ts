@@ -25,26 +25,26 @@ import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_LOG_PATH,
   DEFAULT_PASSWORD_PATH,
-} from '../../lib/api/host-resource-names.js';
-import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
+} from '../../lib/api/host-resource-names.ts';
+import { parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.ts';
 import {
   inInitialNamespace,
   readServiceUnit,
   SERVICE_UNIT as UNIT,
-} from '../../lib/api/io/service-unit.js';
-import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
-import { errorText } from '../../lib/core/errors.js';
-import { editFile } from '../../lib/core/io/edit-file.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+} from '../../lib/api/io/service-unit.ts';
+import type { LaunchPlan } from '../../lib/api/settings-endpoint.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { editFile } from '../../lib/core/io/edit-file.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
 import type {
   HostActions,
   LaunchedRouter,
   LaunchRequest,
   RetiredPasswordFile,
-} from '../host-actions.js';
-import { buildDaemonEnvironment } from './daemon-environment.js';
-import { checkPathsAccessibleToService, stripLaunchSettings } from './launch-settings.js';
-import { assertPasswordIsSingleLine, retirePasswordFile, savePassword } from './password-file.js';
+} from '../host-actions.ts';
+import { buildDaemonEnvironment } from './daemon-environment.ts';
+import { checkPathsAccessibleToService, stripLaunchSettings } from './launch-settings.ts';
+import { assertPasswordIsSingleLine, retirePasswordFile, savePassword } from './password-file.ts';
 
 /** Number of bytes from the end of the log to show if startup fails. */
 const LOG_TAIL_BYTES = 4096;

@@ -6,8 +6,8 @@
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { errorCode } from '../../lib/core/errors.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
 
 const NAME = 'weave-launch';
 const POLL_MS = 100;

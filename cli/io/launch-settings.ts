@@ -2,8 +2,8 @@
  * Helpers for the router's config file. `weave launch` saves its options there, so that a reboot or
  * a later `weave launch` starts the router with the same settings.
  */
-import { findOptionHiddenFromService } from '../../lib/api/host-resource-names.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+import { findOptionHiddenFromService } from '../../lib/api/host-resource-names.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
 
 /**
  * Throws a `CliCommandError` if an option refers to a path that the systemd service cannot access.

@@ -2,12 +2,12 @@
 
 import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
-import { errorText } from '../../lib/core/errors.js';
-import { replaceFileSync } from '../../lib/core/io/replace-file.js';
-import { unwrapSecret } from '../../lib/core/pasted-text.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
-import type { RetiredPasswordFile } from '../host-actions.js';
+import { isGeneratedPassword } from '../../lib/core/crypto/network-password.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { replaceFileSync } from '../../lib/core/io/replace-file.ts';
+import { unwrapSecret } from '../../lib/core/pasted-text.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
+import type { RetiredPasswordFile } from '../host-actions.ts';
 
 /**
  * Atomically writes the password file, creating its directory if necessary. If `password` is null,

@@ -2,10 +2,10 @@
 import { createReadStream } from 'node:fs';
 import { createInterface } from 'node:readline';
 import { buffer } from 'node:stream/consumers';
-import { isPartialJoinToken } from '../../lib/api/join/token.js';
-import { errorText } from '../../lib/core/errors.js';
-import { unwrapSecret } from '../../lib/core/pasted-text.js';
-import { CliCommandError, EXIT_CODES } from '../command-interface.js';
+import { isPartialJoinToken } from '../../lib/api/join/token.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { unwrapSecret } from '../../lib/core/pasted-text.ts';
+import { CliCommandError, EXIT_CODES } from '../command-interface.ts';
 
 /**
  * Reads lines from stdin until `isComplete` accepts them, or the input ends. A terminal stays in

@@ -4,15 +4,15 @@ import { randomBytes } from 'node:crypto';
 import {
   type JoinPath,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
-} from '../../lib/api/join/join-endpoints.js';
-import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
-import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../command-interface.js';
-import type { AcceptedJoin } from '../host-actions.js';
-import { savePassword } from './password-file.js';
+} from '../../lib/api/join/join-endpoints.ts';
+import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.ts';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.ts';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.ts';
+import { parsePeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { CliCommandError, EXIT_CODES, IssuerUnreachableError } from '../command-interface.ts';
+import type { AcceptedJoin } from '../host-actions.ts';
+import { savePassword } from './password-file.ts';
 
 const random: Random = {
   bytes: (count) => new Uint8Array(randomBytes(count)),
@@ -35,9 +35,9 @@ export async function askToJoin(
   const token = parseJoinToken(text);
   if (token === null) throw new CliCommandError(INVALID_JOIN_TOKEN_MESSAGE, EXIT_CODES.badInput);
   // Load the crypto modules lazily, because no other command needs them.
-  const { redeemJoinToken } = await import('../../lib/api/join/io/redeem-join-token.js');
+  const { redeemJoinToken } = await import('../../lib/api/join/io/redeem-join-token.ts');
   const { getRoleAfterJoin, removePendingJoin, saveJoinHistory, savePendingJoin } = await import(
-    '../../lib/api/join/io/join-files.js'
+    '../../lib/api/join/io/join-files.ts'
   );
   const { dbPrefix } = local;
   const applicant = {

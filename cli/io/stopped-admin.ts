@@ -1,8 +1,8 @@
 /** Inspects the membership of a router that is not running. */
 import { existsSync } from 'node:fs';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import type { RequestedSettings } from '../../lib/api/settings-endpoint.js';
-import { listDbPrefixes } from './clean-up-host.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import type { RequestedSettings } from '../../lib/api/settings-endpoint.ts';
+import { listDbPrefixes } from './clean-up-host.ts';
 
 /**
  * Implements `HostActions.hasStateOfOnlyAdmin`. The host's settings are not used, because a mistake

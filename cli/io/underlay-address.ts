@@ -1,10 +1,10 @@
 /** Lists the IP addresses at which new hosts may reach this host, for `weave join-token`. */
 
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { type Ip, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
-import { parseStableIpv6Addresses } from '../../lib/core/stable-ipv6-addresses.js';
-import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { type Ip, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.ts';
+import { parseStableIpv6Addresses } from '../../lib/core/stable-ipv6-addresses.ts';
+import { findIpv4DefaultRouteDevice, findIpv6DefaultRouteDevice } from './default-route.ts';
 
 /** Interfaces whose addresses other hosts cannot reach, unless they have the default route. */
 const LOCAL_INTERFACES =

@@ -6,7 +6,7 @@
 import { execFileSync } from 'node:child_process';
 import { copyFileSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { renderInstallScript } from './install-script.js';
+import { renderInstallScript } from './install-script.ts';
 
 const SECTIONS = { Origin: 'Weave Net', Label: 'Weave Net', Suite: 'stable' };
 

@@ -8,12 +8,12 @@
 import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { copyRuntimeFiles } from './build-node-programs.js';
-import { stripNativeCode } from './elf-files.js';
-import { writeCodeCaches } from './executables.js';
-import { fetchNode } from './fetch-npm-package.js';
-import { writeSbomAndLicences } from './sbom-and-licences.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { copyRuntimeFiles } from './build-node-programs.ts';
+import { stripNativeCode } from './elf-files.ts';
+import { writeCodeCaches } from './executables.ts';
+import { fetchNode } from './fetch-npm-package.ts';
+import { writeSbomAndLicences } from './sbom-and-licences.ts';
 
 const root = fileURLToPath(new URL('../../..', import.meta.url));
 const { out } = parseProgramOptions({

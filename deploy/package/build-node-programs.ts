@@ -21,15 +21,15 @@ import {
 import { createRequire } from 'node:module';
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
-import { stripNativeCode } from './elf-files.js';
-import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.js';
-import { fetchNode, fetchPackage } from './fetch-npm-package.js';
+import { stripNativeCode } from './elf-files.ts';
+import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.ts';
+import { fetchNode, fetchPackage } from './fetch-npm-package.ts';
 import {
   BUILD_TOOL,
   LICENCE_FILE,
   readLockedPackages,
   writeSbomAndLicences,
-} from './sbom-and-licences.js';
+} from './sbom-and-licences.ts';
 
 /**
  * Patterns for the files in an npm package that are not needed at runtime. The patterns are matched

@@ -10,10 +10,10 @@
  */
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { dirname, join, relative, resolve } from 'node:path';
-import { findProgram, parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { buildNodePrograms } from './build-node-programs.js';
-import { buildDebianPackage } from './debian-package.js';
-import { buildRpmPackage } from './rpm-package.js';
+import { findProgram, parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { buildNodePrograms } from './build-node-programs.ts';
+import { buildDebianPackage } from './debian-package.ts';
+import { buildRpmPackage } from './rpm-package.ts';
 
 /** The package formats, each with its required tool and its build function. */
 const PACKAGES = [

@@ -4,7 +4,7 @@
  * be used in cross builds.
  * Source: the "ABI Policy and Guidelines" of libstdc++, and Debian's symbols files.
  */
-import type { RequiredSharedLibraries } from './elf-files.js';
+import type { RequiredSharedLibraries } from './elf-files.ts';
 
 const PACKAGES: readonly (readonly [soname: RegExp, name: string])[] = [
   [/^(lib(c|m|dl|rt|pthread)\.so|ld-linux)/, 'libc6'],

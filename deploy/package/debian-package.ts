@@ -6,14 +6,14 @@ import { execFileSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { lstatSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { listDebianLibraryDependencies } from './debian-dependencies.js';
-import { listRequiredSharedLibraries } from './elf-files.js';
-import type { Architecture } from './executables.js';
+import { listDebianLibraryDependencies } from './debian-dependencies.ts';
+import { listRequiredSharedLibraries } from './elf-files.ts';
+import type { Architecture } from './executables.ts';
 import {
   POST_INSTALL_SCRIPT,
   POST_REMOVE_SCRIPT,
   PRE_REMOVE_SCRIPT,
-} from './maintainer-scripts.js';
+} from './maintainer-scripts.ts';
 import {
   gzipText,
   MAINTAINER,
@@ -25,7 +25,7 @@ import {
   type PackageTarget,
   populatePackageTree,
   writePackageFile,
-} from './package-contents.js';
+} from './package-contents.ts';
 
 const DEBIAN_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'amd64',

@@ -6,7 +6,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { closeSync, openSync, readdirSync, readSync } from 'node:fs';
 import { arch } from 'node:os';
 import { join } from 'node:path';
-import type { Architecture } from './executables.js';
+import type { Architecture } from './executables.ts';
 
 const ELF_MAGIC = '\x7fELF';
 const E_MACHINE_OFFSET = 18;

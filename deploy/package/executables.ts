@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
 
 export type Architecture = 'x64' | 'arm64';
 

@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { hash } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { type Architecture, NODE_RUNTIME } from './executables.js';
+import { type Architecture, NODE_RUNTIME } from './executables.ts';
 
 /** Returns the directory of the pinned Node.js, which has `bin/node` and `LICENSE`. */
 export function fetchNode(architecture: Architecture, cache: string): string {

@@ -3,7 +3,7 @@
  * package.
  * Source: apt-get(8), apt.conf(5), sources.list(5), dnf.conf(5).
  */
-import { PACKAGE_NAME } from './package-contents.js';
+import { PACKAGE_NAME } from './package-contents.ts';
 
 /**
  * How long to wait while another process, such as unattended-upgrades, holds the package manager's

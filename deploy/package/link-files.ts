@@ -1,7 +1,7 @@
 /** Runs link-files.sh, which installs and removes the files of a clone or the npm package. */
 import { spawnSync } from 'node:child_process';
-import { CliCommandError } from '../../cli/command-interface.js';
-import { LINK_FILES_PATH } from './maintainer-scripts.js';
+import { CliCommandError } from '../../cli/command-interface.ts';
+import { LINK_FILES_PATH } from './maintainer-scripts.ts';
 
 /** An installation that fails is undone. */
 export function linkFiles(action: 'install' | 'remove'): void {

@@ -1,11 +1,11 @@
 /** Scripts that the Debian and RPM packages run on installation, upgrade and removal. */
-import { EXIT_CODES } from '../../cli/command-interface.js';
+import { EXIT_CODES } from '../../cli/command-interface.ts';
 import {
   DEFAULT_DB_PREFIX,
   DEFAULT_PASSWORD_PATH,
   StateFileName,
-} from '../../lib/api/host-resource-names.js';
-import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.js';
+} from '../../lib/api/host-resource-names.ts';
+import { PACKAGE_HOME, SOURCE_INSTALLATION_DIR } from '../../lib/api/io/service-unit.ts';
 
 export const LINK_FILES_PATH = `${SOURCE_INSTALLATION_DIR}/link-files.sh`;
 

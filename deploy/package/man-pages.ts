@@ -4,11 +4,11 @@
  * Source: man(7), man-pages(7).
  */
 
-import { COMMANDS } from '../../cli/command-list.js';
-import { formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
-import type { OptionSpec } from '../../lib/core/option-spec.js';
-import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
-import { optionGroups } from '../../router/options/option-table.js';
+import { COMMANDS } from '../../cli/command-list.ts';
+import { formatGlobalOptions, listCommandHelp } from '../../cli/help.ts';
+import type { OptionSpec } from '../../lib/core/option-spec.ts';
+import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.ts';
+import { optionGroups } from '../../router/options/option-table.ts';
 
 /**
  * Escapes the characters that are special in roff: backslashes, hyphens, and a leading dot or

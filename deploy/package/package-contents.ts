@@ -13,17 +13,17 @@ import {
 } from 'node:fs';
 import { dirname, join, relative } from 'node:path';
 import { gzipSync } from 'node:zlib';
-import { generateCompletionScript } from '../../cli/completion.js';
-import { PACKAGE_HOME } from '../../lib/api/io/service-unit.js';
-import { readPackageVersion } from '../../lib/core/io/package-file.js';
-import { type Architecture, NODE_PROGRAMS } from './executables.js';
+import { generateCompletionScript } from '../../cli/completion.ts';
+import { PACKAGE_HOME } from '../../lib/api/io/service-unit.ts';
+import { readPackageVersion } from '../../lib/core/io/package-file.ts';
+import { type Architecture, NODE_PROGRAMS } from './executables.ts';
 import {
   renderCniPluginManPage,
   renderConfigFileManPage,
   renderWeaveManPage,
   renderWeaverManPage,
-} from './man-pages.js';
-import { SBOM_AND_LICENCE_FILES } from './sbom-and-licences.js';
+} from './man-pages.ts';
+import { SBOM_AND_LICENCE_FILES } from './sbom-and-licences.ts';
 
 export const PACKAGE_NAME = 'weave-net';
 export const MAINTAINER = 'Weave Net in TypeScript <weave-net@localhost>';

@@ -14,9 +14,9 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, join } from 'node:path';
-import { listRequiredSharedLibraries } from './elf-files.js';
-import type { Architecture } from './executables.js';
-import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.js';
+import { listRequiredSharedLibraries } from './elf-files.ts';
+import type { Architecture } from './executables.ts';
+import { LEAVE_NETWORK_SCRIPT, POST_INSTALL_SCRIPT } from './maintainer-scripts.ts';
 import {
   MAINTAINER,
   normalizeFileModes,
@@ -28,7 +28,7 @@ import {
   type PackageTarget,
   populatePackageTree,
   writePackageFile,
-} from './package-contents.js';
+} from './package-contents.ts';
 
 const RPM_ARCHITECTURES: Readonly<Record<Architecture, string>> = {
   x64: 'x86_64',

@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process';
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { arch } from 'node:os';
 import { join } from 'node:path';
-import { type Architecture, NODE_RUNTIME } from './executables.js';
+import { type Architecture, NODE_RUNTIME } from './executables.ts';
 
 export const SBOM_AND_LICENCE_FILES = ['sbom.cdx.json', 'licenses.txt'] as const;
 

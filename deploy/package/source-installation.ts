@@ -14,23 +14,23 @@ import {
   rmSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { CliCommandError } from '../../cli/command-interface.js';
-import type { HostActions } from '../../cli/host-actions.js';
-import { CLONE_MARKER, isClone } from '../../cli/io/installation-origin.js';
+import { CliCommandError } from '../../cli/command-interface.ts';
+import type { HostActions } from '../../cli/host-actions.ts';
+import { CLONE_MARKER, isClone } from '../../cli/io/installation-origin.ts';
 import {
   PACKAGE_HOME,
   readServiceUnit,
   SOURCE_INSTALLATION_DIR,
-} from '../../lib/api/io/service-unit.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { assemblePrograms } from './build-node-programs.js';
-import { type Architecture, writeCodeCaches } from './executables.js';
-import { fetchNode } from './fetch-npm-package.js';
-import { linkFiles } from './link-files.js';
-import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.js';
-import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.js';
+} from '../../lib/api/io/service-unit.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { assemblePrograms } from './build-node-programs.ts';
+import { type Architecture, writeCodeCaches } from './executables.ts';
+import { fetchNode } from './fetch-npm-package.ts';
+import { linkFiles } from './link-files.ts';
+import { LINK_FILES_PATH, renderPostInstallScript } from './maintainer-scripts.ts';
+import { normalizeFileModes, writePackageFile, writeSystemFiles } from './package-contents.ts';
 
 const architecture = process.arch as Architecture;
 

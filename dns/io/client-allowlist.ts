@@ -4,8 +4,8 @@
  */
 
 import { BlockList, isIPv4 } from 'node:net';
-import { isIpv6, isLinkLocal } from '../../lib/core/ip.js';
-import { ownHostMonitor } from '../../lib/sys/netlink/host-monitor.js';
+import { isIpv6, isLinkLocal } from '../../lib/core/ip.ts';
+import { ownHostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
 export interface LocalAddress {
   readonly address: string;

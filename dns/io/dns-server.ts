@@ -8,13 +8,13 @@
  *    A local CNAME with an external target needs both.
  */
 import { encode, RECURSION_DESIRED, type RecordType } from 'dns-packet';
-import type { Clock } from '../../lib/core/clock.js';
-import { errorFields } from '../../lib/core/errors.js';
-import { FairQueue } from '../../lib/core/io/fair-queue.js';
-import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
-import type { Cidr } from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
-import { type Random, randomIntBelow } from '../../lib/core/random.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import { FairQueue } from '../../lib/core/io/fair-queue.ts';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.ts';
+import type { Cidr } from '../../lib/core/ip.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { type Random, randomIntBelow } from '../../lib/core/random.ts';
 import {
   appendExternalRecords,
   classifyDnsQuery,
@@ -22,24 +22,24 @@ import {
   type DnsResponseContent,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
-} from '../build-response.js';
-import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.js';
-import { type DnsZoneDeps, LocalDnsZone } from '../local-zone.js';
-import type { DnsNameTable } from '../name-table.js';
+} from '../build-response.ts';
+import { type DnsCounterSnapshot, DnsCounters, type DnsDropReason } from '../dns-counters.ts';
+import { type DnsZoneDeps, LocalDnsZone } from '../local-zone.ts';
+import type { DnsNameTable } from '../name-table.ts';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   type DnsQuery,
   RCODES,
   type Rcode,
-} from '../parse-query.js';
-import { DnsQueryLimiter } from '../query-limiter.js';
-import { isNameServerAddress } from '../resolv-conf.js';
-import { UpstreamResolvers } from '../upstream-resolvers.js';
-import { DnsClientAllowlist } from './client-allowlist.js';
-import { DnsForwarder, type OtherDnsServers } from './forwarder.js';
-import { DnsListeners, type DnsListenOptions } from './listeners.js';
-import type { DnsTransport } from './query-upstream.js';
-import { ResolvConfWatcher } from './resolv-conf-watcher.js';
+} from '../parse-query.ts';
+import { DnsQueryLimiter } from '../query-limiter.ts';
+import { isNameServerAddress } from '../resolv-conf.ts';
+import { UpstreamResolvers } from '../upstream-resolvers.ts';
+import { DnsClientAllowlist } from './client-allowlist.ts';
+import { DnsForwarder, type OtherDnsServers } from './forwarder.ts';
+import { DnsListeners, type DnsListenOptions } from './listeners.ts';
+import type { DnsTransport } from './query-upstream.ts';
+import { ResolvConfWatcher } from './resolv-conf-watcher.ts';
 
 export interface DnsServerOptions {
   /**

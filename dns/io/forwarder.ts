@@ -9,11 +9,11 @@
 
 import { setMaxListeners } from 'node:events';
 import { setTimeout as delay } from 'node:timers/promises';
-import { ByteWriter } from '../../lib/core/bytes.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { errorCode } from '../../lib/core/errors.js';
-import { type Random, randomIntBelow } from '../../lib/core/random.js';
-import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.js';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorCode } from '../../lib/core/errors.ts';
+import { type Random, randomIntBelow } from '../../lib/core/random.ts';
+import type { DnsCounters, DnsUpstreamFailure } from '../dns-counters.ts';
 import {
   DEFAULT_DNS_UDP_PAYLOAD_BYTES,
   DNS_HEADER_BYTES,
@@ -21,10 +21,10 @@ import {
   OPT,
   RCODES,
   type Rcode,
-} from '../parse-query.js';
-import type { UpstreamResolvers } from '../upstream-resolvers.js';
-import { PendingDnsQueries } from './pending-queries.js';
-import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.js';
+} from '../parse-query.ts';
+import type { UpstreamResolvers } from '../upstream-resolvers.ts';
+import { PendingDnsQueries } from './pending-queries.ts';
+import { type DnsTransport, findDnsQuestionEnd, queryUpstream } from './query-upstream.ts';
 
 /** Maximum number of forwarded queries in flight. */
 const MAX_PENDING = 1024;

@@ -8,19 +8,19 @@
  * server then also listens on a fallback port for as long as another program has the usual one.
  */
 
-import { isDockerBridge } from '../../lib/core/containers.js';
-import { errorCode } from '../../lib/core/errors.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
-import { describeBindError } from '../../lib/core/listen-address.js';
-import type { Logger } from '../../lib/core/log.js';
-import { readPortListeners } from '../../lib/sys/netlink/port-listeners.js';
-import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.js';
-import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.js';
+import { isDockerBridge } from '../../lib/core/containers.ts';
+import { errorCode } from '../../lib/core/errors.ts';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { describeBindError } from '../../lib/core/listen-address.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
+import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.ts';
+import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.ts';
 import {
   type DnsSocketListener,
   type DnsUdpQueryHandler,
   listenForDnsOverUdp,
-} from './udp-listener.js';
+} from './udp-listener.ts';
 
 export interface DnsListenOptions {
   /**

@@ -5,8 +5,8 @@
 import { once } from 'node:events';
 import { connect, Socket } from 'node:net';
 import { DgramAsPromised } from 'dgram-as-promised';
-import { WeaveError } from '../../lib/core/errors.js';
-import { DNS_HEADER_BYTES } from '../parse-query.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { DNS_HEADER_BYTES } from '../parse-query.ts';
 
 export type DnsTransport = 'udp' | 'tcp';
 

@@ -4,10 +4,10 @@
  * yet.
  */
 import { statSync } from 'node:fs';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import { readRegularFileOrNull } from '../../lib/core/io/edit-file.js';
-import type { Logger } from '../../lib/core/log.js';
-import { parseNameServers } from '../resolv-conf.js';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { readRegularFileOrNull } from '../../lib/core/io/edit-file.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { parseNameServers } from '../resolv-conf.ts';
 
 const MAX_FILE_BYTES = 64 * 1024;
 

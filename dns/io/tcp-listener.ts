@@ -5,8 +5,8 @@
 
 import { once } from 'node:events';
 import { createServer, type Socket } from 'node:net';
-import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
-import type { DnsSocketListener } from './udp-listener.js';
+import { listBusiestSourceEntries } from '../../lib/core/busiest-source.ts';
+import type { DnsSocketListener } from './udp-listener.ts';
 
 /** Maximum number of connections. Beyond it, the client with the most loses its oldest one. */
 const MAX_CONNECTIONS = 256;

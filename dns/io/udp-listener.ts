@@ -1,7 +1,7 @@
 /** Serves DNS over UDP on one address. Responses are sent from the address that was queried. */
 import type { Socket } from 'node:dgram';
 import { DgramAsPromised } from 'dgram-as-promised';
-import { setSocketBufferSizes } from '../../lib/sys/socket-options.js';
+import { setSocketBufferSizes } from '../../lib/sys/socket-options.ts';
 
 /** Receive buffer size. It must absorb bursts, such as hundreds of workloads starting at boot. */
 const RECEIVE_BUFFER_BYTES = 4 * 1024 * 1024;

@@ -6,9 +6,9 @@
  *
  * Source: spec/weave-net-2/weavedns.md 4.1.
  */
-import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
-import { formatIpv4, type Ipv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.ts';
+import { formatIpv4, type Ipv4, parseIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   compareNameEntriesInWireOrder,
   type DnsGossipMessage,
@@ -16,7 +16,7 @@ import {
   getWireContainerId,
   MAX_NAME_ENTRY_VERSION,
   parseNameEntryStrings,
-} from '../name-entry.js';
+} from '../name-entry.ts';
 
 const addressEntry = gob.struct('Entry', {
   ContainerID: gob.string,

@@ -4,27 +4,27 @@
  * entries for those hosts are relayed, but are not added to the local name table.
  * Source: spec/weave-net-2/weavedns.md 4.
  */
-import type { Clock } from '../../lib/core/clock.js';
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import { splitGobList } from '../../lib/core/gob/split-stream.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import { splitGobList } from '../../lib/core/gob/split-stream.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import type {
   DigestSyncState,
   GossipChannel,
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../mesh/gossip-channel.js';
-import type { RecordPubSub } from '../../mesh/records/signed-record.js';
+} from '../../mesh/gossip-channel.ts';
+import type { RecordPubSub } from '../../mesh/records/signed-record.ts';
 import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
   isNewerNameEntry,
-} from '../name-entry.js';
-import type { DnsNameRegistry } from '../name-registry.js';
-import { DnsNameReplicator } from '../name-replicator.js';
-import { nameserverGossipCodec } from './gossip-codec.js';
+} from '../name-entry.ts';
+import type { DnsNameRegistry } from '../name-registry.ts';
+import { DnsNameReplicator } from '../name-replicator.ts';
+import { nameserverGossipCodec } from './gossip-codec.ts';
 
 /**
  * Maximum entries per message. This keeps a message to a few megabytes, below the control frame

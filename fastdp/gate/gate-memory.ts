@@ -2,13 +2,13 @@
  * What the worker gate remembers: the flows other than TCP that this host or its workloads have
  * started, and the source addresses from which workers have sent packets to its DNS server.
  */
-import { type Ip, ipBytes, ipFromBytes } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { readU32 } from '../packet/datagram-layout.js';
-import type { FrameBytes } from '../packet/frame.js';
-import { UDP } from '../packet/transport-protocol.js';
-import { FLOW_KEY, type FlowMemory, FlowTable } from './flow-table.js';
-import { type GatedPacket, hasGroupMac } from './gated-packet.js';
+import { type Ip, ipBytes, ipFromBytes } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { readU32 } from '../packet/datagram-layout.ts';
+import type { FrameBytes } from '../packet/frame.ts';
+import { UDP } from '../packet/transport-protocol.ts';
+import { FLOW_KEY, type FlowMemory, FlowTable } from './flow-table.ts';
+import { type GatedPacket, hasGroupMac } from './gated-packet.ts';
 
 /** How long an idle flow is remembered, as in conntrack for a UDP stream and for GRE or ESP. */
 const FLOW_SECONDS = { udp: 120, other: 600 } as const;

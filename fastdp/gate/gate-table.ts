@@ -1,6 +1,6 @@
 /** What the main thread and the worker gate in each data plane thread share. */
-import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** Destinations on an admin to which workers may open connections. */
 export interface Opening {

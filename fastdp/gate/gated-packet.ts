@@ -1,9 +1,9 @@
 /** Reads what the worker gate needs from a frame, the way that Linux will read it. */
-import { findNetworkHeader, isToVoluntaryGroup } from '../address-guard.js';
-import { readU16, readU32 } from '../packet/datagram-layout.js';
-import { ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from '../packet/frame.js';
-import { TCP, UDP } from '../packet/transport-protocol.js';
-import { FLOW_KEY } from './flow-table.js';
+import { findNetworkHeader, isToVoluntaryGroup } from '../address-guard.ts';
+import { readU16, readU32 } from '../packet/datagram-layout.ts';
+import { ETHERTYPE_ARP, ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from '../packet/frame.ts';
+import { TCP, UDP } from '../packet/transport-protocol.ts';
+import { FLOW_KEY } from './flow-table.ts';
 
 export const PacketKind = {
   /** Address resolution, ping, an ICMP error, group management, or a fragment after the first. */

@@ -9,17 +9,17 @@
  * one busy workload could fill the table that the whole host shares.
  * Source: spec/protocol.md 10.2.
  */
-import { ipFromBytes } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import { readU32, readU48 } from '../packet/datagram-layout.js';
-import { Frame, type FrameBytes, parseFrame } from '../packet/frame.js';
-import { buildIcmpRefusal, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp-errors.js';
-import { NO_VERDICT, VerdictCache } from '../verdict-cache.js';
-import type { GateMemory } from './gate-memory.js';
-import { admitsAttempt, type GateTable, isOpenTo, type Opening } from './gate-table.js';
-import { GatedPacket, hasGroupMac, PacketKind } from './gated-packet.js';
+import { ipFromBytes } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import { readU32, readU48 } from '../packet/datagram-layout.ts';
+import { Frame, type FrameBytes, parseFrame } from '../packet/frame.ts';
+import { buildIcmpRefusal, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp-errors.ts';
+import { NO_VERDICT, VerdictCache } from '../verdict-cache.ts';
+import type { GateMemory } from './gate-memory.ts';
+import { admitsAttempt, type GateTable, isOpenTo, type Opening } from './gate-table.ts';
+import { GatedPacket, hasGroupMac, PacketKind } from './gated-packet.ts';
 
 /** Receives the start of a refused IP packet. */
 export type GateRefusalSink = (packet: Uint8Array) => void;

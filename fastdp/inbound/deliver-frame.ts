@@ -3,27 +3,27 @@
  * bridge, and also forwards broadcasts along the source peer's broadcast tree.
  * Source: spec/weave-net-2/wire-protocol.md 12.2 steps 2 to 4.
  */
-import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { ActivePeerTracker } from '../active-peer-tracker.js';
-import type { AddressGuard } from '../address-guard.js';
-import type { DataPlaneCounters } from '../counters.js';
-import type { TapPort } from '../datagram-and-tap-ports.js';
-import { DropReason } from '../drop-reason.js';
-import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
-import type { WorkerGate } from '../gate/worker-gate.js';
-import type { Link } from '../link/link.js';
-import type { MacLookup } from '../mac-table.js';
+import { BROADCAST_MAC, isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { ActivePeerTracker } from '../active-peer-tracker.ts';
+import type { AddressGuard } from '../address-guard.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import type { TapPort } from '../datagram-and-tap-ports.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { ForwardingLoopDetector } from '../forwarding-loop-detector.ts';
+import type { WorkerGate } from '../gate/worker-gate.ts';
+import type { Link } from '../link/link.ts';
+import type { MacLookup } from '../mac-table.ts';
 import {
   type ArpUnicastConverter,
   MAX_ARP_FRAME_BYTES,
-} from '../outbound/arp-unicast-converter.js';
-import { mayBeTcpSyn } from '../outbound/clamp-mss.js';
-import type { FrameForwarder } from '../outbound/frame-forwarder.js';
-import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.js';
-import { writeU48 } from '../packet/datagram-layout.js';
-import type { Frame } from '../packet/frame.js';
-import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
+} from '../outbound/arp-unicast-converter.ts';
+import { mayBeTcpSyn } from '../outbound/clamp-mss.ts';
+import type { FrameForwarder } from '../outbound/frame-forwarder.ts';
+import type { MulticastLinkSelector } from '../outbound/multicast-link-selector.ts';
+import { writeU48 } from '../packet/datagram-layout.ts';
+import type { Frame } from '../packet/frame.ts';
+import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.ts';
 
 export interface BridgeWriteDeps {
   readonly guard: AddressGuard;

@@ -4,10 +4,10 @@
  * Source: spec/weave-net-2/wire-protocol.md 10.3 step 1.
  */
 
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { Link } from '../link/link.js';
-import { WIRE_PEER_NAME_BYTES } from '../packet/datagram-layout.js';
-import type { ReceivedDatagram } from './received-datagram.js';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { Link } from '../link/link.ts';
+import { WIRE_PEER_NAME_BYTES } from '../packet/datagram-layout.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
 
 /**
  * Returns the link to the datagram's sender. Returns null if the datagram is too short, or

@@ -6,12 +6,12 @@
  * FLOW_CACHE_TTL_MS.
  */
 
-import type { SocketAddress } from '../../lib/core/socket-address.js';
-import type { Link } from '../link/link.js';
-import { FLOW_CACHE_TTL_MS } from '../mac-table.js';
-import { DataViewCache } from '../packet/checksum.js';
-import { ENCAPSULATION_HEADER_BYTES } from '../packet/datagram-layout.js';
-import type { ReceivedDatagram } from './received-datagram.js';
+import type { SocketAddress } from '../../lib/core/socket-address.ts';
+import type { Link } from '../link/link.ts';
+import { FLOW_CACHE_TTL_MS } from '../mac-table.ts';
+import { DataViewCache } from '../packet/checksum.ts';
+import { ENCAPSULATION_HEADER_BYTES } from '../packet/datagram-layout.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
 
 /**
  * Each encapsulated frame has a header that starts with the source and destination peer names. This

@@ -4,21 +4,21 @@
  * written to the local bridge.
  * Source: spec/weave-net-2/wire-protocol.md 10.3 steps 3 to 6, 10.11, 12.2.
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { DropReason } from '../drop-reason.js';
-import { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { Link } from '../link/link.js';
-import { isReachabilityFrame, ReachabilityFrame } from '../link/reachability-monitor.js';
-import { TCP_SOURCE } from '../link/tcp-fallback.js';
-import { mayBeTcpSyn } from '../outbound/clamp-mss.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { DropReason } from '../drop-reason.ts';
+import { ForwardingLoopDetector } from '../forwarding-loop-detector.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { Link } from '../link/link.ts';
+import { isReachabilityFrame, ReachabilityFrame } from '../link/reachability-monitor.ts';
+import { TCP_SOURCE } from '../link/tcp-fallback.ts';
+import { mayBeTcpSyn } from '../outbound/clamp-mss.ts';
 import {
   isFloodNotice,
   isResendRequest,
   toFloodNotice,
-} from '../outbound/flooded-frame-resend-buffer.js';
+} from '../outbound/flooded-frame-resend-buffer.ts';
 import {
   type EncapsulatedFrameSink,
   FRAGMENTATION_PROBE_MARKER,
@@ -28,27 +28,27 @@ import {
   readU16,
   readU32,
   SEGMENT_SIZE_BYTES,
-} from '../packet/datagram-layout.js';
-import { decapsulateEcn } from '../packet/ecn.js';
-import { Frame, parseFrame } from '../packet/frame.js';
+} from '../packet/datagram-layout.ts';
+import { decapsulateEcn } from '../packet/ecn.ts';
+import { Frame, parseFrame } from '../packet/frame.ts';
 import {
   GSO_WRAPPER_BYTES,
   isSealedFrame,
   readGsoWrapper,
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
-} from '../packet/sealed-frame.js';
-import { RelayCodel } from '../queue/relay-codel.js';
-import type { RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
+} from '../packet/sealed-frame.ts';
+import { RelayCodel } from '../queue/relay-codel.ts';
+import type { RelayedPeerKeyStore } from '../relayed-peer-key-store.ts';
 import {
   type BridgeWriteDeps,
   deliverInboundFrame,
   NO_CONNECTION_ID,
   writeToBridge,
-} from './deliver-frame.js';
-import { InboundFlowCache } from './flow-cache.js';
-import { GsoFrameReceiver } from './gso-frame-receiver.js';
-import { ReceivedDatagram } from './received-datagram.js';
+} from './deliver-frame.ts';
+import { InboundFlowCache } from './flow-cache.ts';
+import { GsoFrameReceiver } from './gso-frame-receiver.ts';
+import { ReceivedDatagram } from './received-datagram.ts';
 
 export interface FrameDispatcherOptions {
   readonly localPeer: PeerName;

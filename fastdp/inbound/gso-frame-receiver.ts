@@ -4,23 +4,23 @@
  * segmented instead.
  * Source: spec/protocol.md 9.9.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { DropReason } from '../drop-reason.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { Link } from '../link/link.js';
-import { USUAL_SEGMENT_BYTES } from '../outbound/gso-segment-rate-limiter.js';
-import { DataViewCache } from '../packet/checksum.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { Link } from '../link/link.ts';
+import { USUAL_SEGMENT_BYTES } from '../outbound/gso-segment-rate-limiter.ts';
+import { DataViewCache } from '../packet/checksum.ts';
 import {
   copyBytes,
   ENCAPSULATION_HEADER_BYTES,
   type EncapsulatedFrameSink,
   MAX_FRAME_BYTES,
   writeEncapsulationHeader,
-} from '../packet/datagram-layout.js';
-import { Frame, FrameKind, parseFrame } from '../packet/frame.js';
-import { GsoFrame } from '../packet/gso-frame.js';
-import { TCP } from '../packet/transport-protocol.js';
-import { type BridgeWriteDeps, deliverInboundFrame, refuseFrame } from './deliver-frame.js';
+} from '../packet/datagram-layout.ts';
+import { Frame, FrameKind, parseFrame } from '../packet/frame.ts';
+import { GsoFrame } from '../packet/gso-frame.ts';
+import { TCP } from '../packet/transport-protocol.ts';
+import { type BridgeWriteDeps, deliverInboundFrame, refuseFrame } from './deliver-frame.ts';
 
 export interface GsoFrameReceiverDeps extends BridgeWriteDeps {
   readonly routes: ForwardingTable;

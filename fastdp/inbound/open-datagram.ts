@@ -4,17 +4,17 @@
  * Source: spec/weave-net-2/wire-protocol.md 10.3 step 2, 10.4, 10.5.
  */
 
-import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import { DropReason } from '../drop-reason.js';
-import type { SecretboxKeys } from '../keys/secretbox-keys.js';
-import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { SecretboxKeys } from '../keys/secretbox-keys.ts';
+import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.ts';
 import {
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,
   readU32,
   writeU32,
-} from '../packet/datagram-layout.js';
-import type { ReceivedDatagram } from './received-datagram.js';
+} from '../packet/datagram-layout.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
 
 /**
  * Authenticates and decrypts a datagram in place. Returns `none`, `datagramTooShort`,

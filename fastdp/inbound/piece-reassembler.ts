@@ -3,11 +3,11 @@
  * authenticated yet, so all links share a fixed amount of memory, and wrong pieces can only produce
  * a datagram that fails authentication.
  */
-import type { DataPlaneCounters } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
-import { BufferCopier } from '../packet/buffer-copier.js';
-import { readU16 } from '../packet/datagram-layout.js';
-import { Ecn } from '../packet/ecn.js';
+import type { DataPlaneCounters } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
+import { BufferCopier } from '../packet/buffer-copier.ts';
+import { readU16 } from '../packet/datagram-layout.ts';
+import { Ecn } from '../packet/ecn.ts';
 import {
   DATAGRAM_NUMBER_SHIFT,
   DATAGRAM_NUMBERS,
@@ -17,8 +17,8 @@ import {
   MAX_PIECES,
   PIECE_HEADER_BYTES,
   PIECE_POSITION_OFFSET,
-} from '../packet/pieces.js';
-import type { ReceivedDatagram } from './received-datagram.js';
+} from '../packet/pieces.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
 
 const SLOT_COUNT = 64;
 const SLOT_BYTES = 65536;

@@ -4,27 +4,27 @@
  * Source: spec/weave-net-2/wire-protocol.md 10.3.
  */
 
-import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import type { DataPlaneCounters } from '../counters.js';
-import type { TapPort } from '../datagram-and-tap-ports.js';
-import { DropReason } from '../drop-reason.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { Link } from '../link/link.js';
-import { TCP_SOURCE } from '../link/tcp-fallback.js';
+import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import type { TapPort } from '../datagram-and-tap-ports.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { Link } from '../link/link.ts';
+import { TCP_SOURCE } from '../link/tcp-fallback.ts';
 import {
   AEAD_NONCE_COUNTER_OFFSET,
   forEachEncapsulatedFrame,
   NACL_SEQUENCE_NUMBER_OFFSET,
   readU32,
-} from '../packet/datagram-layout.js';
-import { Ecn } from '../packet/ecn.js';
-import { findSenderLink } from './find-sender-link.js';
-import type { InboundFrameDispatcher } from './frame-dispatcher.js';
-import { openDatagram } from './open-datagram.js';
-import type { PieceReassembler } from './piece-reassembler.js';
-import type { ReceivedDatagram } from './received-datagram.js';
-import { Resequencer } from './resequencer.js';
-import type { StreamDatagrams } from './stream-datagrams.js';
+} from '../packet/datagram-layout.ts';
+import { Ecn } from '../packet/ecn.ts';
+import { findSenderLink } from './find-sender-link.ts';
+import type { InboundFrameDispatcher } from './frame-dispatcher.ts';
+import { openDatagram } from './open-datagram.ts';
+import type { PieceReassembler } from './piece-reassembler.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
+import { Resequencer } from './resequencer.ts';
+import type { StreamDatagrams } from './stream-datagrams.ts';
 
 export interface InboundPipelineDeps {
   readonly routes: ForwardingTable;

@@ -2,9 +2,9 @@
  * Holds the received datagram being processed. The data plane reuses one instance to avoid
  * allocation.
  */
-import { SocketAddress } from '../../lib/core/socket-address.js';
-import { DecryptResult } from '../keys/aead-keys.js';
-import type { Link } from '../link/link.js';
+import { SocketAddress } from '../../lib/core/socket-address.ts';
+import { DecryptResult } from '../keys/aead-keys.ts';
+import type { Link } from '../link/link.ts';
 
 const EMPTY = new Uint8Array(0);
 const NOWHERE = new SocketAddress(4, 0, 0);

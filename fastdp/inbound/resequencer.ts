@@ -5,13 +5,13 @@
  * than that link's late datagrams need (link/reorder-detector.ts). A datagram that arrives after
  * the wait has ended is still delivered.
  */
-import type { TapPort } from '../datagram-and-tap-ports.js';
-import type { DatagramSequence } from '../link/datagram-sequence.js';
-import type { Link } from '../link/link.js';
-import { BufferCopier } from '../packet/buffer-copier.js';
-import { readU16, writeU16 } from '../packet/datagram-layout.js';
-import { FrameRing, NO_ENTRY } from '../queue/frame-ring.js';
-import { ReceivedDatagram } from './received-datagram.js';
+import type { TapPort } from '../datagram-and-tap-ports.ts';
+import type { DatagramSequence } from '../link/datagram-sequence.ts';
+import type { Link } from '../link/link.ts';
+import { BufferCopier } from '../packet/buffer-copier.ts';
+import { readU16, writeU16 } from '../packet/datagram-layout.ts';
+import { FrameRing, NO_ENTRY } from '../queue/frame-ring.ts';
+import { ReceivedDatagram } from './received-datagram.ts';
 
 /** The memory for waiting datagrams, which all links share. It holds 8 ms at 4 Gbit/s. */
 export const RESEQUENCER_BYTES = 4 << 20;

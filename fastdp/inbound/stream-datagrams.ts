@@ -2,14 +2,14 @@
  * Carries the datagrams of hole-punched streams (mesh/pair/stream-port.ts) between the UDP port and
  * the main thread. They share the port with frames, so that one NAT mapping serves both.
  */
-import type { Endpoint } from '../../lib/core/ip.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { SocketAddress } from '../../lib/core/socket-address.js';
-import type { TransportEvent } from '../../mesh/overlay-transport.js';
-import type { DatagramPort } from '../datagram-and-tap-ports.js';
-import { readU48 } from '../packet/datagram-layout.js';
-import { NO_CONNECTION_ID } from './deliver-frame.js';
-import type { ReceivedDatagram } from './received-datagram.js';
+import type { Endpoint } from '../../lib/core/ip.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { SocketAddress } from '../../lib/core/socket-address.ts';
+import type { TransportEvent } from '../../mesh/overlay-transport.ts';
+import type { DatagramPort } from '../datagram-and-tap-ports.ts';
+import { readU48 } from '../packet/datagram-layout.ts';
+import { NO_CONNECTION_ID } from './deliver-frame.ts';
+import type { ReceivedDatagram } from './received-datagram.ts';
 
 /** Per-peer rate limit, because the main thread cannot slow down the data plane. */
 const RECEIVE_RATE = { capacity: 256, refillMs: 1 };

@@ -7,42 +7,42 @@
 
 import { randomUUID } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
-import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { SocketAddress } from '../../lib/core/socket-address.js';
-import { sleepMicroseconds, yieldCpu } from '../../lib/sys/cpu-scheduling.js';
-import { Epoll } from '../../lib/sys/epoll.js';
-import type { EventFd } from '../../lib/sys/eventfd.js';
-import { errnoName } from '../../lib/sys/libc.js';
-import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
-import type { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
-import { DataPlaneCounters } from '../counters.js';
-import { DataPlane } from '../data-plane.js';
-import { DropReason } from '../drop-reason.js';
-import { GateMemory } from '../gate/gate-memory.js';
-import { mapFlowFile } from '../gate/io/flow-file.js';
-import { BpfMacAddressMap } from '../kernel/io/bpf-mac-address-map.js';
-import { BpfMacTableMirror } from '../kernel/mac-table-mirror.js';
-import { DecryptResult } from '../keys/aead-keys.js';
-import { type ObservedMac, SharedMacTableReader } from '../shared-mac-table-reader.js';
-import { InputWaiter } from './input-waiter.js';
-import type { OffloadStateTracker } from './offload-state-tracker.js';
-import { TapDevice } from './tap-device.js';
-import { QUEUE_BURST, READ_AHEAD } from './tap-queue.js';
-import { SharedMacTable } from './tap-queue-steering.js';
-import { type CapturedFrameSinks, TapReader } from './tap-reader.js';
-import { TapWriter } from './tap-writer.js';
+import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { SocketAddress } from '../../lib/core/socket-address.ts';
+import { sleepMicroseconds, yieldCpu } from '../../lib/sys/cpu-scheduling.ts';
+import { Epoll } from '../../lib/sys/epoll.ts';
+import type { EventFd } from '../../lib/sys/eventfd.ts';
+import { errnoName } from '../../lib/sys/libc.ts';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.ts';
+import type { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
+import { DataPlaneCounters } from '../counters.ts';
+import { DataPlane } from '../data-plane.ts';
+import { DropReason } from '../drop-reason.ts';
+import { GateMemory } from '../gate/gate-memory.ts';
+import { mapFlowFile } from '../gate/io/flow-file.ts';
+import { BpfMacAddressMap } from '../kernel/io/bpf-mac-address-map.ts';
+import { BpfMacTableMirror } from '../kernel/mac-table-mirror.ts';
+import { DecryptResult } from '../keys/aead-keys.ts';
+import { type ObservedMac, SharedMacTableReader } from '../shared-mac-table-reader.ts';
+import { InputWaiter } from './input-waiter.ts';
+import type { OffloadStateTracker } from './offload-state-tracker.ts';
+import { TapDevice } from './tap-device.ts';
+import { QUEUE_BURST, READ_AHEAD } from './tap-queue.ts';
+import { SharedMacTable } from './tap-queue-steering.ts';
+import { type CapturedFrameSinks, TapReader } from './tap-reader.ts';
+import { TapWriter } from './tap-writer.ts';
 import type {
   DataPlaneCommand,
   DataPlaneDeviceEvent,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
   SleeveStatus,
-} from './thread-messages.js';
-import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.js';
+} from './thread-messages.ts';
+import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from './udp-port.ts';
 
 /**
  * Number of packets that one iteration forwards from the TAP device. In benchmarks, smaller values

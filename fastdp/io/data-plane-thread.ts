@@ -8,17 +8,17 @@ import {
   receiveMessageOnPort,
   Worker,
 } from 'node:worker_threads';
-import { errorText } from '../../lib/core/errors.js';
-import type { EventFd } from '../../lib/sys/eventfd.js';
-import type { DataPlaneWorkerData } from './data-plane.worker.js';
-import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
-import { TcpBacklog } from './tcp-backlog.js';
+import { errorText } from '../../lib/core/errors.ts';
+import type { EventFd } from '../../lib/sys/eventfd.ts';
+import type { DataPlaneWorkerData } from './data-plane.worker.ts';
+import { LoopLivenessTimestamp } from './loop-liveness-timestamp.ts';
+import { TcpBacklog } from './tcp-backlog.ts';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
-} from './thread-messages.js';
-import { ThreadStartBarrier } from './thread-start-barrier.js';
+} from './thread-messages.ts';
+import { ThreadStartBarrier } from './thread-start-barrier.ts';
 
 export interface DataPlaneThreadDeps {
   /** The eventfd that wakes the data plane thread. The caller retains ownership. */
@@ -57,7 +57,7 @@ export class DataPlaneThread {
       inboundTcpBacklog: this.#inboundTcpBacklog.buffer,
       outboundTcpBacklog: this.#outboundTcpBacklog.buffer,
     };
-    this.#worker = new Worker(new URL('./data-plane.worker.js', import.meta.url), {
+    this.#worker = new Worker(new URL('./data-plane.worker.ts', import.meta.url), {
       name: 'data-plane',
       workerData: start,
       transferList: [port2],

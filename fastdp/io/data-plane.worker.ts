@@ -7,30 +7,30 @@
 // iteration.
 import { performance } from 'node:perf_hooks';
 import { type MessagePort, receiveMessageOnPort, workerData } from 'node:worker_threads';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
-import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.js';
-import { createForwardingLogger } from '../../lib/core/log.js';
-import { requestShortTimeSlice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.ts';
+import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.ts';
+import { createForwardingLogger } from '../../lib/core/log.ts';
+import { requestShortTimeSlice, setThreadNice } from '../../lib/sys/cpu-scheduling.ts';
 import {
   loadAesGcmBackend,
   loadAndTestAegisBackend,
   loadChaChaBackend,
-} from '../../lib/sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
-import { EventFd } from '../../lib/sys/eventfd.js';
-import { enterNetns } from '../../lib/sys/netns.js';
-import { ANY_ADDRESS, UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
-import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.js';
-import { LoopLivenessTimestamp } from './loop-liveness-timestamp.js';
-import { runOffloadSelfTest } from './offload-self-test.js';
-import { OffloadStateTracker } from './offload-state-tracker.js';
-import { TcpBacklog } from './tcp-backlog.js';
+} from '../../lib/sys/crypto/load-aead.ts';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
+import { EventFd } from '../../lib/sys/eventfd.ts';
+import { enterNetns } from '../../lib/sys/netns.ts';
+import { ANY_ADDRESS, UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
+import { DataPlaneLoop, type DataPlaneLoopDeps } from './data-plane-loop.ts';
+import { LoopLivenessTimestamp } from './loop-liveness-timestamp.ts';
+import { runOffloadSelfTest } from './offload-self-test.ts';
+import { OffloadStateTracker } from './offload-state-tracker.ts';
+import { TcpBacklog } from './tcp-backlog.ts';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
-} from './thread-messages.js';
-import { ThreadStartBarrier } from './thread-start-barrier.js';
+} from './thread-messages.ts';
+import { ThreadStartBarrier } from './thread-start-barrier.ts';
 
 /** Startup data passed from the main thread. */
 export interface DataPlaneWorkerData {

@@ -8,8 +8,8 @@
  *   other rapid traffic                   yield once, so that workloads can send more; then sleep
  *   anything else                         sleep
  */
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { DataPlaneCounters } from '../counters.js';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { DataPlaneCounters } from '../counters.ts';
 
 /** The longest time to busy-poll. It is roughly the RTT between workloads on two nearby hosts. */
 const BUSY_POLL_MS = 0.25;

@@ -2,10 +2,10 @@
  * Generates and verifies the traffic for the offload self-test. Every frame and datagram must
  * arrive byte for byte as it would without offloads.
  */
-import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.js';
-import { writeU16, writeU32 } from '../packet/datagram-layout.js';
-import { TCP, type TransportProtocol, UDP } from '../packet/transport-protocol.js';
-import type { OffloadStateTracker } from './offload-state-tracker.js';
+import { checksumAdd, checksumFinish, foldChecksum } from '../packet/checksum.ts';
+import { writeU16, writeU32 } from '../packet/datagram-layout.ts';
+import { TCP, type TransportProtocol, UDP } from '../packet/transport-protocol.ts';
+import type { OffloadStateTracker } from './offload-state-tracker.ts';
 
 const TCP_ACK = 0x10;
 const TCP_PSH = 0x08;

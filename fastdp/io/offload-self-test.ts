@@ -10,28 +10,28 @@
  * NICs are not tested here. lib/sys/udp/send-batch.ts detects a NIC that rejects UDP GSO, and
  * link/udp-gso-loss-detector.ts detects a NIC that corrupts the datagrams.
  */
-import { errorCode } from '../../lib/core/errors.js';
-import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
-import { createUnderlayPath } from '../../lib/core/socket-address.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
-import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../lib/sys/netns.js';
-import { PollSet } from '../../lib/sys/poll.js';
-import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
-import { SendBatch } from '../../lib/sys/udp/send-batch.js';
-import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
-import { DataPlaneCounters } from '../counters.js';
-import { PartialChecksum } from '../packet/partial-checksum.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.ts';
+import { createUnderlayPath } from '../../lib/core/socket-address.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { withNewNetns } from '../../lib/sys/netns.ts';
+import { PollSet } from '../../lib/sys/poll.ts';
+import { ReceiveBatch } from '../../lib/sys/udp/receive-batch.ts';
+import { SendBatch } from '../../lib/sys/udp/send-batch.ts';
+import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
+import { DataPlaneCounters } from '../counters.ts';
+import { PartialChecksum } from '../packet/partial-checksum.ts';
 import {
   TEST_MAC,
   type TestPacket,
   verifyTapOffloads,
   verifyUdpOffloads,
-} from './offload-self-test-traffic.js';
-import { OffloadStateTracker } from './offload-state-tracker.js';
-import { TapDevice } from './tap-device.js';
-import { type CapturedFrameSinks, TapReader } from './tap-reader.js';
-import { TapWriter } from './tap-writer.js';
+} from './offload-self-test-traffic.ts';
+import { OffloadStateTracker } from './offload-state-tracker.ts';
+import { TapDevice } from './tap-device.ts';
+import { type CapturedFrameSinks, TapReader } from './tap-reader.ts';
+import { TapWriter } from './tap-writer.ts';
 
 const LOOPBACKS = ['127.0.0.1', '::1'].map(parseIp);
 const ARRIVE_MS = 100;

@@ -4,16 +4,16 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { WeaveError } from '../../lib/core/errors.js';
-import type { Endpoint, Ip } from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { Mac } from '../../lib/core/mac.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import type { Endpoint, Ip } from '../../lib/core/ip.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { Mac } from '../../lib/core/mac.ts';
 import type {
   MulticastMembershipQuery,
   MulticastSnoopingEvent,
-} from '../../lib/core/multicast-group.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { EventFd } from '../../lib/sys/eventfd.js';
+} from '../../lib/core/multicast-group.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { EventFd } from '../../lib/sys/eventfd.ts';
 import type {
   ForwardingTables,
   LinkTraffic,
@@ -21,27 +21,27 @@ import type {
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.js';
+} from '../../mesh/overlay-transport.ts';
 import {
   type AddressGuardTable,
   type AddressRefusalSink,
   RefusalRateLimiter,
-} from '../address-guard.js';
-import type { GateSettings } from '../gate/gate-table.js';
-import type { GateRefusalSink } from '../gate/worker-gate.js';
-import { combineFrameLoss } from '../link/frame-loss-meter.js';
-import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.js';
-import type { PublishedPortTable } from '../published-port-guard.js';
-import type { ObservedMac } from '../shared-mac-table-reader.js';
-import { DataPlaneThread } from './data-plane-thread.js';
-import type { OffloadName } from './offload-state-tracker.js';
+} from '../address-guard.ts';
+import type { GateSettings } from '../gate/gate-table.ts';
+import type { GateRefusalSink } from '../gate/worker-gate.ts';
+import { combineFrameLoss } from '../link/frame-loss-meter.ts';
+import { PROBE_REPLY_TIMEOUT_MS } from '../link/rtt-prober.ts';
+import type { PublishedPortTable } from '../published-port-guard.ts';
+import type { ObservedMac } from '../shared-mac-table-reader.ts';
+import { DataPlaneThread } from './data-plane-thread.ts';
+import type { OffloadName } from './offload-state-tracker.ts';
 import type {
   DataPlaneCommand,
   DataPlaneDeviceEvent,
   DataPlaneThreadMessage,
   DataPlaneThreadOptions,
   SleeveStatus,
-} from './thread-messages.js';
+} from './thread-messages.ts';
 
 /** Timeout for a status request. A healthy loop responds within milliseconds. */
 const STATUS_TIMEOUT_MS = 3000;

@@ -2,13 +2,13 @@
  * The data plane's TAP device. Reports when the device goes down or is deleted, and recreates a
  * deleted device. See tap-reader.ts and tap-writer.ts for the handling of frames.
  */
-import { errorCode } from '../../lib/core/errors.js';
-import { Tap, type TapOptions } from '../../lib/sys/ethernet/tap.js';
-import { Errno, errnoName } from '../../lib/sys/libc.js';
-import type { NativeMemory } from '../../lib/sys/native-memory.js';
-import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
-import type { OffloadStateTracker } from './offload-state-tracker.js';
-import type { DataPlaneDeviceEvent } from './thread-messages.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import { Tap, type TapOptions } from '../../lib/sys/ethernet/tap.ts';
+import { Errno, errnoName } from '../../lib/sys/libc.ts';
+import type { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { VNET_HEADER_BYTES } from './offload/vnet-header.ts';
+import type { OffloadStateTracker } from './offload-state-tracker.ts';
+import type { DataPlaneDeviceEvent } from './thread-messages.ts';
 
 const REOPEN_MS = 1000;
 

@@ -11,13 +11,13 @@
  *
  * Source: TUNSETSTEERINGEBPF in linux/if_tun.h, Linux 4.16.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { BpfMap, BpfProgram } from '../../lib/sys/bpf/bpf.js';
-import { BpfAssembler } from '../../lib/sys/bpf/bpf-assembler.js';
-import type { MacTableObserver } from '../mac-table.js';
-import { readU48, writeU48 } from '../packet/datagram-layout.js';
-import { TCP, UDP } from '../packet/transport-protocol.js';
-import type { ReadonlyMacTable } from '../shared-mac-table-reader.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { BpfMap, BpfProgram } from '../../lib/sys/bpf/bpf.ts';
+import { BpfAssembler } from '../../lib/sys/bpf/bpf-assembler.ts';
+import type { MacTableObserver } from '../mac-table.ts';
+import { readU48, writeU48 } from '../packet/datagram-layout.ts';
+import { TCP, UDP } from '../packet/transport-protocol.ts';
+import type { ReadonlyMacTable } from '../shared-mac-table-reader.ts';
 
 /**
  * The type and size of the two eBPF maps that the steering program uses. Each map has as many

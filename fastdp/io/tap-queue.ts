@@ -6,9 +6,9 @@
  * flow queue is useful, which is when small frames wait behind the backlog or CoDel has to act.
  */
 import { randomInt } from 'node:crypto';
-import type { NativeMemory } from '../../lib/sys/native-memory.js';
-import { FLOW_COUNT, FlowQueue, type QueueCounters } from '../queue/flow-queue.js';
-import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
+import type { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { FLOW_COUNT, FlowQueue, type QueueCounters } from '../queue/flow-queue.ts';
+import { VNET_HEADER_BYTES } from './offload/vnet-header.ts';
 
 /** The vnet header, a 65,535-byte IP packet, an Ethernet header and two VLAN tags. */
 export const MAX_TAP_FRAME_BYTES = VNET_HEADER_BYTES + 65535 + 14 + 8;

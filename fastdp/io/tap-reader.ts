@@ -3,25 +3,25 @@
  * FIFO, so the reader reads faster than the data plane sends. A backlog then forms in the reader's
  * flow queue instead, where it does not delay other flows.
  */
-import type { NativeMemory } from '../../lib/sys/native-memory.js';
-import { PUNT_HEADER_BYTES } from '../kernel/bpf-map-layout.js';
-import type { QueueCounters } from '../queue/flow-queue.js';
-import { NO_ENTRY } from '../queue/frame-ring.js';
+import type { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { PUNT_HEADER_BYTES } from '../kernel/bpf-map-layout.ts';
+import type { QueueCounters } from '../queue/flow-queue.ts';
+import { NO_ENTRY } from '../queue/frame-ring.ts';
 import {
   type FrameSink,
   GsoFrameSegmenter,
   type GsoFrameSink,
-} from './offload/gso-frame-segmenter.js';
-import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.js';
-import { VNET_HEADER_BYTES } from './offload/vnet-header.js';
-import type { TapFrameIo } from './tap-device.js';
+} from './offload/gso-frame-segmenter.ts';
+import { type PuntedFrameSink, stripPuntHeader } from './offload/punted-frame.ts';
+import { VNET_HEADER_BYTES } from './offload/vnet-header.ts';
+import type { TapFrameIo } from './tap-device.ts';
 import {
   countPackets,
   MAX_TAP_FRAME_BYTES,
   QUEUE_BURST,
   READ_AHEAD,
   TapQueue,
-} from './tap-queue.js';
+} from './tap-queue.ts';
 
 /**
  * After the device held only one frame, the reader expects the same this many times. It then does

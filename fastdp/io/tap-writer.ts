@@ -3,28 +3,28 @@
  * UDP socket has a backlog, frames go through a flow queue instead of being written immediately.
  * The loop can then empty the socket, which is a FIFO, and let other flows pass the bulk transfers.
  */
-import { NativeMemory, NativeMemoryCache } from '../../lib/sys/native-memory.js';
-import type { TapPort } from '../datagram-and-tap-ports.js';
-import { BufferCopier } from '../packet/buffer-copier.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
-import { PartialChecksum } from '../packet/partial-checksum.js';
-import type { QueueCounters } from '../queue/flow-queue.js';
-import { NO_ENTRY } from '../queue/frame-ring.js';
+import { NativeMemory, NativeMemoryCache } from '../../lib/sys/native-memory.ts';
+import type { TapPort } from '../datagram-and-tap-ports.ts';
+import { BufferCopier } from '../packet/buffer-copier.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
+import { PartialChecksum } from '../packet/partial-checksum.ts';
+import type { QueueCounters } from '../queue/flow-queue.ts';
+import { NO_ENTRY } from '../queue/frame-ring.ts';
 import {
   type CoalescedFrame,
   type CoalescedFrameSink,
   MAX_COALESCED_SEGMENTS,
   SegmentCoalescer,
-} from './offload/segment-coalescer.js';
+} from './offload/segment-coalescer.ts';
 import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
   writeGsoHeader,
-} from './offload/vnet-header.js';
-import type { OffloadStateTracker } from './offload-state-tracker.js';
-import type { TapFrameIo } from './tap-device.js';
-import { countPackets, TapQueue } from './tap-queue.js';
+} from './offload/vnet-header.ts';
+import type { OffloadStateTracker } from './offload-state-tracker.ts';
+import type { TapFrameIo } from './tap-device.ts';
+import { countPackets, TapQueue } from './tap-queue.ts';
 
 const IOVEC_BYTES = 16;
 /** Maximum iovecs per write: one for the headers and one per coalesced segment. */

@@ -4,27 +4,27 @@
  * data plane thread sends reports back through the same MessagePort. All messages must support
  * structured cloning.
  */
-import type { Endpoint, Ip } from '../../lib/core/ip.js';
-import type { LogFields, LogLevel } from '../../lib/core/log.js';
-import type { Mac } from '../../lib/core/mac.js';
+import type { Endpoint, Ip } from '../../lib/core/ip.ts';
+import type { LogFields, LogLevel } from '../../lib/core/log.ts';
+import type { Mac } from '../../lib/core/mac.ts';
 import type {
   MulticastMembershipQuery,
   MulticastSnoopingEvent,
-} from '../../lib/core/multicast-group.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
+} from '../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.ts';
 import type {
   ForwardingTables,
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.js';
-import type { AddressGuardTable } from '../address-guard.js';
-import type { GateSettings } from '../gate/gate-table.js';
-import type { PublishedPortTable } from '../published-port-guard.js';
-import type { ObservedMac } from '../shared-mac-table-reader.js';
-import type { DataPathFeature, OffloadState } from './offload-state-tracker.js';
-import type { QueueSteeringHandles } from './tap-queue-steering.js';
+} from '../../mesh/overlay-transport.ts';
+import type { AddressGuardTable } from '../address-guard.ts';
+import type { GateSettings } from '../gate/gate-table.ts';
+import type { PublishedPortTable } from '../published-port-guard.ts';
+import type { ObservedMac } from '../shared-mac-table-reader.ts';
+import type { DataPathFeature, OffloadState } from './offload-state-tracker.ts';
+import type { QueueSteeringHandles } from './tap-queue-steering.ts';
 
 export interface DataPlaneThreadOptions {
   readonly localPeer: PeerName;

@@ -1,16 +1,16 @@
 /** Implements DatagramPort with one pair of UDP sockets per address family. */
-import type { Family } from '../../lib/core/ip.js';
-import type { UnderlayPath } from '../../lib/core/socket-address.js';
-import { Errno } from '../../lib/sys/libc.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
-import { RECEIVE_SLOT_BYTES } from '../../lib/sys/udp/receive-batch.js';
-import { SendBatch, type SendCounters } from '../../lib/sys/udp/send-batch.js';
-import { getPathMtu, type UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
-import type { DatagramPort, SendFailure } from '../datagram-and-tap-ports.js';
-import { REASSEMBLY_BYTES } from '../inbound/piece-reassembler.js';
-import { RESEQUENCER_BYTES } from '../inbound/resequencer.js';
-import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.js';
-import { TAP_QUEUE_BYTES } from './tap-queue.js';
+import type { Family } from '../../lib/core/ip.ts';
+import type { UnderlayPath } from '../../lib/core/socket-address.ts';
+import { Errno } from '../../lib/sys/libc.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { RECEIVE_SLOT_BYTES } from '../../lib/sys/udp/receive-batch.ts';
+import { SendBatch, type SendCounters } from '../../lib/sys/udp/send-batch.ts';
+import { getPathMtu, type UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
+import type { DatagramPort, SendFailure } from '../datagram-and-tap-ports.ts';
+import { REASSEMBLY_BYTES } from '../inbound/piece-reassembler.ts';
+import { RESEQUENCER_BYTES } from '../inbound/resequencer.ts';
+import { DATAGRAM_BUILDER_POOL_BYTES } from '../outbound/datagram-builder.ts';
+import { TAP_QUEUE_BYTES } from './tap-queue.ts';
 
 /**
  * Size of the buffer in which outgoing datagrams are queued. One iteration of the data plane loop

@@ -6,7 +6,7 @@
  * Increment MAP_LAYOUT_VERSION after any layout change, so that a new router does not adopt
  * incompatible maps.
  */
-import type { DropReasonAt } from '../../lib/core/drop-causes.js';
+import type { DropReasonAt } from '../../lib/core/drop-causes.ts';
 
 /** Layout version, which is included in the map names. */
 export const MAP_LAYOUT_VERSION = 4;

@@ -13,9 +13,9 @@
  * Source: spec/weave-net-2/wire-protocol.md 11.2.
  */
 
-import { viewOf } from '../../lib/core/bytes.js';
-import { type Ip, isIpv6 } from '../../lib/core/ip.js';
-import { writeU16, writeU32 } from '../packet/datagram-layout.js';
+import { viewOf } from '../../lib/core/bytes.ts';
+import { type Ip, isIpv6 } from '../../lib/core/ip.ts';
+import { writeU16, writeU32 } from '../packet/datagram-layout.ts';
 
 const VXLAN_HEADER_BYTES = 8;
 /** Returns the combined size of the outer IP, UDP and VXLAN headers. */

@@ -7,9 +7,9 @@
  * be restarting. Addresses that were added before this host's router restarted are also kept. In
  * both cases, the address expires after ten minutes without traffic.
  */
-import type { Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { MacTableEntryStatus } from '../../lib/core/protocol-status.js';
+import type { Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { MacTableEntryStatus } from '../../lib/core/protocol-status.ts';
 
 /** The kernel's MAC address map, implemented in io/bpf-mac-address-map.ts. */
 export interface BpfMacMapOperations {

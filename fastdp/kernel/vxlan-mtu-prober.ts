@@ -3,7 +3,7 @@
  * the maximum frame size and sent with the DF bit. If they go unacknowledged, smaller sizes are
  * tried too. Source: spec/weave-net-2/wire-protocol.md 11.2.
  */
-import { nextBackoffMs } from '../../lib/core/backoff.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
 
 /** Number of unacknowledged heartbeats before a smaller size is tried. */
 const TRIES_PER_SIZE = 3;

@@ -16,24 +16,24 @@
  * neighbour may have been removed from the network. This also applies to connections between
  * trusted subnets. A path does not linger after `weave forget` either.
  */
-import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { type Ip, isIpv6, isLinkLocal, parseIp, parseIpOrNull } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import type {
   ForwardingTables,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.js';
-import { subtractTraffic } from '../counters.js';
+} from '../../mesh/overlay-transport.ts';
+import { subtractTraffic } from '../counters.ts';
 import {
   ANY_VNI,
   getDestinationPeerIdFromVni,
   getSourcePeerIdFromVni,
   makeVni,
-} from './bpf-map-layout.js';
-import { COUNTER_POLL_INTERVAL_MS } from './fast-path-liveness-monitor.js';
-import { parseHeartbeatFields, vxlanOverheadBytes } from './heartbeat-frame.js';
-import { type VxlanTunnelAction, VxlanTunnelStateMachine } from './vxlan-tunnel-state-machine.js';
+} from './bpf-map-layout.ts';
+import { COUNTER_POLL_INTERVAL_MS } from './fast-path-liveness-monitor.ts';
+import { parseHeartbeatFields, vxlanOverheadBytes } from './heartbeat-frame.ts';
+import { type VxlanTunnelAction, VxlanTunnelStateMachine } from './vxlan-tunnel-state-machine.ts';
 
 export const STALE_VXLAN_ROUTE_TIMEOUT_MS = 5 * 60_000;
 /**

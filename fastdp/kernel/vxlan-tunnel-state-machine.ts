@@ -19,14 +19,14 @@
  *   the path only if the router responds.
  */
 
-import type { Ip } from '../../lib/core/ip.js';
+import type { Ip } from '../../lib/core/ip.ts';
 import {
   COUNTER_POLL_INTERVAL_MS,
   FastPathLivenessMonitor,
   MAX_ROUND_TRIP_MS,
-} from './fast-path-liveness-monitor.js';
-import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.js';
-import { VxlanMtuProber } from './vxlan-mtu-prober.js';
+} from './fast-path-liveness-monitor.ts';
+import { FastPathControlMessageType, LIVENESS_PROBE_FRAME_BYTES } from './heartbeat-frame.ts';
+import { VxlanMtuProber } from './vxlan-mtu-prober.ts';
 
 const FIRST_WAITS_MS = [50, 100, 200];
 const PROBE_MS = 500;

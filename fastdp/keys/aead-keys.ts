@@ -9,15 +9,15 @@
  * A datagram whose only frame is already sealed end to end is _header-only_: the link's key
  * encrypts and authenticates just the headers, which are all that a relay acts on.
  */
-import { wipeBytes } from '../../lib/core/bytes.js';
+import { wipeBytes } from '../../lib/core/bytes.ts';
 import {
   type AeadFactory,
   type AeadOpener,
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
-} from '../../lib/core/crypto/datagram-ciphers.js';
-import { NOT_AN_SMI } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
+} from '../../lib/core/crypto/datagram-ciphers.ts';
+import { NOT_AN_SMI } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
 import {
   AEAD_KEY_EPOCH_MASK,
   AEAD_KEY_EPOCH_OFFSET,
@@ -26,10 +26,10 @@ import {
   readU16,
   readU32,
   writeU16,
-} from '../packet/datagram-layout.js';
-import { isLoneSealedRecord, SEALED_RECORD_HEADER_BYTES } from '../packet/sealed-frame.js';
-import type { EpochKeys } from './epoch-keys.js';
-import { ReplayWindow } from './replay-window.js';
+} from '../packet/datagram-layout.ts';
+import { isLoneSealedRecord, SEALED_RECORD_HEADER_BYTES } from '../packet/sealed-frame.ts';
+import type { EpochKeys } from './epoch-keys.ts';
+import { ReplayWindow } from './replay-window.ts';
 
 /**
  * Maximum numbers of bytes and datagrams that may be encrypted with one key.

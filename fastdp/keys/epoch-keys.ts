@@ -11,16 +11,16 @@
  * start at zero.
  */
 import { hkdfSync } from 'node:crypto';
-import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.js';
-import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
+import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.ts';
+import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
 import {
   AEAD_KEY_EPOCH_MASK,
   WIRE_PEER_NAME_BYTES,
   writeU16,
   writeU48,
-} from '../packet/datagram-layout.js';
+} from '../packet/datagram-layout.ts';
 
 const KEY_BYTES = 32;
 const SALT_BYTES = 4;

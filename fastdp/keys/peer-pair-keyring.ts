@@ -18,23 +18,23 @@
  *   key ‖ salt = HKDF(shared key,
  *                     info = "weave-net pair CIPHER 1 " ‖ sender (6) ‖ receiver (6), 32 + 4)
  */
-import { wipeBytes } from '../../lib/core/bytes.js';
+import { wipeBytes } from '../../lib/core/bytes.ts';
 import type {
   AeadCiphers,
   AeadOpener,
   AeadSealer,
-} from '../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PairKey } from '../../mesh/overlay-transport.js';
-import { DropReason } from '../drop-reason.js';
+} from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PairKey } from '../../mesh/overlay-transport.ts';
+import { DropReason } from '../drop-reason.ts';
 import {
   readSealedFrameCounter,
   SEALED_FRAME_COUNTER_OFFSET,
   SEALED_FRAME_KEY_EPOCH_OFFSET,
   writeSealedFrameHeader,
-} from '../packet/sealed-frame.js';
-import { AEAD_ASSOCIATED_DATA_BYTES, deriveKeyAndNonceSalt, getAeadFactory } from './epoch-keys.js';
-import { ReplayWindow } from './replay-window.js';
+} from '../packet/sealed-frame.ts';
+import { AEAD_ASSOCIATED_DATA_BYTES, deriveKeyAndNonceSalt, getAeadFactory } from './epoch-keys.ts';
+import { ReplayWindow } from './replay-window.ts';
 
 /**
  * Rekey interval while frames are flowing. The peer with the numerically lower peer name initiates

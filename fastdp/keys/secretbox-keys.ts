@@ -2,7 +2,7 @@
  * Holds the keys of a connection that uses NaCl secretbox. The Weave Net 2 datagram format has no
  * key ID, so the receiver tries the newest key and then the previous one. Legacy peers never rekey.
  */
-import { wipeBytes } from '../../lib/core/bytes.js';
+import { wipeBytes } from '../../lib/core/bytes.ts';
 
 export class SecretboxKeys {
   /** The current send key. */

@@ -2,9 +2,9 @@
  * Tracks the addresses that NATs assign to the two ends of a link. Each end reports the source
  * address that it observes to the other. The reports also show which direction of a link works.
  */
-import { type Endpoint, ipBytes, ipFromBytes } from '../../lib/core/ip.js';
-import type { SocketAddress } from '../../lib/core/socket-address.js';
-import { LinkControlMessageType, type ReachabilityAction } from './reachability-monitor.js';
+import { type Endpoint, ipBytes, ipFromBytes } from '../../lib/core/ip.ts';
+import type { SocketAddress } from '../../lib/core/socket-address.ts';
+import { LinkControlMessageType, type ReachabilityAction } from './reachability-monitor.ts';
 
 export class AddressReporter {
   readonly #emit: (action: ReachabilityAction) => void;

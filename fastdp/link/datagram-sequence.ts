@@ -1,6 +1,6 @@
 /** The resequencer's state (inbound/resequencer.ts) for one of a link's counter sequences. */
-import type { SocketAddress } from '../../lib/core/socket-address.js';
-import { ReorderDetector } from './reorder-detector.js';
+import type { SocketAddress } from '../../lib/core/socket-address.ts';
+import { ReorderDetector } from './reorder-detector.ts';
 
 export class DatagramSequence {
   readonly reordering = new ReorderDetector();

@@ -9,8 +9,8 @@
  * loss from congestion.
  */
 
-import type { FrameLossCounts, FrameLossStats } from '../../lib/core/protocol-status.js';
-import type { PeerTrafficCounters } from '../counters.js';
+import type { FrameLossCounts, FrameLossStats } from '../../lib/core/protocol-status.ts';
+import type { PeerTrafficCounters } from '../counters.ts';
 
 /** How long a measurement stays in the recent statistics. */
 const WINDOW_MS = 60_000;

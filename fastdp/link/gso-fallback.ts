@@ -2,10 +2,10 @@
  * Decides on which links UDP GSO is used. A link that loses GSO batches (udp-gso-loss-detector.ts)
  * is reported to the caller, which may then disable GSO for that neighbour or for the whole host.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DatagramPort } from '../datagram-and-tap-ports.js';
-import type { Link } from './link.js';
-import { GSO_PROBE_BYTES } from './udp-gso-loss-detector.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DatagramPort } from '../datagram-and-tap-ports.ts';
+import type { Link } from './link.ts';
+import { GSO_PROBE_BYTES } from './udp-gso-loss-detector.ts';
 
 export class GsoFallback {
   readonly #datagramPort: DatagramPort;

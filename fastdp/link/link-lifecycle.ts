@@ -16,22 +16,22 @@
  * causes ECONNREFUSED, and a route may briefly be missing. Only a heartbeat timeout closes the
  * connection.
  */
-import type { Family } from '../../lib/core/ip.js';
-import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
-import type { DataCipher, TransportAttributes } from '../../mesh/overlay-transport.js';
-import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.js';
-import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.js';
-import { PathMtuDiscovery } from './path-mtu-discovery.js';
+import type { Family } from '../../lib/core/ip.ts';
+import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { DataCipher, TransportAttributes } from '../../mesh/overlay-transport.ts';
+import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.ts';
+import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.ts';
+import { PathMtuDiscovery } from './path-mtu-discovery.ts';
 import {
   LinkControlMessageType,
   type ReachabilityAction,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from './reachability-monitor.js';
-import { TCP_PATH, TcpFallback, UDP_DISABLED } from './tcp-fallback.js';
-import { UdpPathSelector } from './udp-path-selector.js';
+} from './reachability-monitor.ts';
+import { TCP_PATH, TcpFallback, UDP_DISABLED } from './tcp-fallback.ts';
+import { UdpPathSelector } from './udp-path-selector.ts';
 
 const HEARTBEAT_TIMEOUT_MS = 60_000;
 /**

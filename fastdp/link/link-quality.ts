@@ -12,13 +12,13 @@
  * that traffic would only move the congestion.
  */
 
-import { nextBackoffMs } from '../../lib/core/backoff.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import {
   GOOD_LINK_COST_MS,
   type LinkCost,
   type LinkTraffic,
-} from '../../mesh/overlay-transport.js';
-import { DelayEstimator } from './delay-estimator.js';
+} from '../../mesh/overlay-transport.ts';
+import { DelayEstimator } from './delay-estimator.ts';
 
 /**
  * Interval at which link quality is evaluated and probes are sent (see `LinkQuality.tick`). It is

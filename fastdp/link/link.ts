@@ -4,30 +4,30 @@
  * Source: spec/weave-net-2/wire-protocol.md 10.4.
  */
 import { strict as assert } from 'node:assert';
-import type { AeadCiphers } from '../../lib/core/crypto/datagram-ciphers.js';
-import { NONCE_BYTES } from '../../lib/core/crypto/sizes.js';
-import { WeaveError } from '../../lib/core/errors.js';
-import { parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { SocketAddress } from '../../lib/core/socket-address.js';
-import type { TransportConnectionParams } from '../../mesh/overlay-transport.js';
-import type { PeerTrafficCounters } from '../counters.js';
-import { ReceiveKeys, SendKeys } from '../keys/aead-keys.js';
+import type { AeadCiphers } from '../../lib/core/crypto/datagram-ciphers.ts';
+import { NONCE_BYTES } from '../../lib/core/crypto/sizes.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { SocketAddress } from '../../lib/core/socket-address.ts';
+import type { TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import type { PeerTrafficCounters } from '../counters.ts';
+import { ReceiveKeys, SendKeys } from '../keys/aead-keys.ts';
 import {
   deriveEpochKeys,
   derivePieceAlias,
   getAeadFactory,
   type KeyDerivationContext,
-} from '../keys/epoch-keys.js';
-import { NaclReplayWindow } from '../keys/nacl-replay-window.js';
-import { SecretboxKeys } from '../keys/secretbox-keys.js';
-import { DATAGRAM_LAYOUTS, readU48 } from '../packet/datagram-layout.js';
-import { DatagramSequence } from './datagram-sequence.js';
-import { EcnValidator } from './ecn-validator.js';
-import { LinkLifecycle } from './link-lifecycle.js';
-import { PieceNegotiator } from './piece-negotiator.js';
-import { RttProber } from './rtt-prober.js';
-import { SHARED_FLOW, TcpFlowLabeller } from './tcp-flow-labeller.js';
+} from '../keys/epoch-keys.ts';
+import { NaclReplayWindow } from '../keys/nacl-replay-window.ts';
+import { SecretboxKeys } from '../keys/secretbox-keys.ts';
+import { DATAGRAM_LAYOUTS, readU48 } from '../packet/datagram-layout.ts';
+import { DatagramSequence } from './datagram-sequence.ts';
+import { EcnValidator } from './ecn-validator.ts';
+import { LinkLifecycle } from './link-lifecycle.ts';
+import { PieceNegotiator } from './piece-negotiator.ts';
+import { RttProber } from './rtt-prober.ts';
+import { SHARED_FLOW, TcpFlowLabeller } from './tcp-flow-labeller.ts';
 
 /**
  * Byte offset in the 24-byte NaCl nonce at which the datagram's 64-bit sequence number is stored.

@@ -21,9 +21,9 @@
  * If no probe is acknowledged, the MTU is left unchanged, because the path is down or slow.
  * Timeouts scale with the measured acknowledgement delay.
  */
-import type { Family } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
-import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.js';
+import type { Family } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES, MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
+import { OUTER_HEADER_BYTES } from '../packet/datagram-layout.ts';
 import {
   COMMON_UNDERLAY_MTU,
   FIRST_MTU_INCREASE_PROBE_DELAY_MS,
@@ -43,8 +43,8 @@ import {
   MTU_VERIFY_TIMEOUTS_MS,
   OVERSIZED_PROBE_MTU,
   UNKNOWN_MTU,
-} from './path-mtu-probe-plan.js';
-import { PathMtuSearch } from './path-mtu-search.js';
+} from './path-mtu-probe-plan.ts';
+import { PathMtuSearch } from './path-mtu-search.ts';
 
 export type PmtuState = 'idle' | 'probe' | 'verified' | 'verify' | 'sweep';
 

@@ -1,6 +1,6 @@
 /** Probe sizes and timeouts for path MTU discovery. */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { OVERSIZED_MTU_PROBE_FRAME_BYTES } from '../packet/datagram-layout.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { OVERSIZED_MTU_PROBE_FRAME_BYTES } from '../packet/datagram-layout.ts';
 
 /**
  * The overlay MTU that is assumed until path MTU discovery completes. It is large enough not to

@@ -7,7 +7,7 @@
  * total size. A search that would lower the MTU therefore follows the smallest lost probe with
  * several "filler" probes. If those deliver as many bytes, there was room for the lost probe.
  */
-import { LOST_PROBE_THRESHOLD } from './path-mtu-probe-plan.js';
+import { LOST_PROBE_THRESHOLD } from './path-mtu-probe-plan.ts';
 
 /** Upper limit for the fillers that must arrive per round, which bounds the size of a round. */
 const MAX_REQUIRED_FILLERS = 5;

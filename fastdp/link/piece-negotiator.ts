@@ -4,7 +4,7 @@
  * the datagrams that it receives, and allows pieces only while nearly all of them arrive in order.
  * Source: spec/protocol.md 9.9.
  */
-import { DATAGRAM_NUMBERS } from '../packet/pieces.js';
+import { DATAGRAM_NUMBERS } from '../packet/pieces.ts';
 
 /**
  * The number of orderly UDP datagrams that make up for one disturbance: a loss, a reordering or a

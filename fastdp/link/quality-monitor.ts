@@ -6,23 +6,23 @@
  * On a lane, the monitor sends no probes. It only reports the lane's traffic counts, which the mesh
  * passes to the primary data plane thread.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   GOOD_LINK_COST_MS,
   type LinkCost,
   type LinkTraffic,
   type TransportEvent,
-} from '../../mesh/overlay-transport.js';
-import { type PeerTrafficCounters, subtractTraffic } from '../counters.js';
-import type { Link } from './link.js';
+} from '../../mesh/overlay-transport.ts';
+import { type PeerTrafficCounters, subtractTraffic } from '../counters.ts';
+import type { Link } from './link.ts';
 import {
   LinkQuality,
   LOAD_THRESHOLD_BYTES_PER_MS,
   MAX_PENDING_QUALITY_PROBES,
   QUALITY_TICK_MS,
   type QualityProbe,
-} from './link-quality.js';
-import type { Pong } from './rtt-prober.js';
+} from './link-quality.ts';
+import type { Pong } from './rtt-prober.ts';
 
 /**
  * The frame size of a large probe, chosen so that it fits the minimum IPv6 MTU of 1,280 bytes after

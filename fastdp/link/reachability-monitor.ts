@@ -2,9 +2,9 @@
  * The interface for monitoring whether a neighbour is reachable over UDP. `udp-path-selector.ts`
  * implements it for v3 peers, and `legacy/heartbeat-monitor.ts` for Weave Net 2 peers.
  */
-import { type Endpoint, formatEndpoint } from '../../lib/core/ip.js';
-import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
-import type { PeerTrafficCounters } from '../counters.js';
+import { type Endpoint, formatEndpoint } from '../../lib/core/ip.ts';
+import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { PeerTrafficCounters } from '../counters.ts';
 
 /**
  * The frame types used to test whether a peer is reachable. They differ only in length, so each

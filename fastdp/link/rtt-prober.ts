@@ -15,20 +15,20 @@
  * includes the delay of the TCP connection.
  */
 
-import { ByteWriter } from '../../lib/core/bytes.js';
-import type { RoundTripStats } from '../../lib/core/protocol-status.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { PeerTrafficCounters } from '../counters.js';
-import { readU32 } from '../packet/datagram-layout.js';
-import { Ecn } from '../packet/ecn.js';
-import { ECN_PROBE_TOKEN } from './ecn-validator.js';
-import { FrameLossMeter } from './frame-loss-meter.js';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import type { RoundTripStats } from '../../lib/core/protocol-status.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { PeerTrafficCounters } from '../counters.ts';
+import { readU32 } from '../packet/datagram-layout.ts';
+import { Ecn } from '../packet/ecn.ts';
+import { ECN_PROBE_TOKEN } from './ecn-validator.ts';
+import { FrameLossMeter } from './frame-loss-meter.ts';
 import {
   FIRST_GSO_PROBE_NUMBER,
   GSO_PROBE_BYTES,
   GSO_PROBE_COUNT,
   UdpGsoLossDetector,
-} from './udp-gso-loss-detector.js';
+} from './udp-gso-loss-detector.ts';
 
 /**
  * Markers that identify RTT probes and replies. Each consists of the ASCII letters `WNR` and a type

@@ -13,7 +13,7 @@
 import {
   PEER_LIVENESS_CHECK_INTERVAL_MS,
   type ReachabilityOptions,
-} from './reachability-monitor.js';
+} from './reachability-monitor.ts';
 
 /**
  * Number of probes sent in each retry when a neighbour does not reply. About 30 probes are sent in

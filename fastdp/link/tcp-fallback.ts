@@ -8,13 +8,13 @@
  * fallback is used only while the neighbour responds over TCP, so that traffic is not routed over a
  * link on which both protocols have failed.
  */
-import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
-import type { PeerTrafficCounters } from '../counters.js';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { PeerTrafficCounters } from '../counters.ts';
 import {
   LinkControlMessageType,
   type ReachabilityAction,
   type ReachabilityMonitor,
-} from './reachability-monitor.js';
+} from './reachability-monitor.ts';
 
 /**
  * Sentinel values for the source address and underlay path of a datagram that is carried over TCP.

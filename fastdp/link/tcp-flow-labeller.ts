@@ -4,8 +4,8 @@
  * cannot share a datagram, and each datagram costs a write. So only flows with large frames get
  * labels of their own, and all others share one.
  */
-import { MAX_SESSION_QUEUE_BYTES } from '../../mesh/overlay-transport.js';
-import { hashFlow } from '../packet/flow-hash.js';
+import { MAX_SESSION_QUEUE_BYTES } from '../../mesh/overlay-transport.ts';
+import { hashFlow } from '../packet/flow-hash.ts';
 
 /** The label of control frames and of the flows that send only small frames. */
 export const SHARED_FLOW = 0;

@@ -14,9 +14,9 @@
  * validation (RFC 9000 8.2, 9.3).
  */
 import { createHmac } from 'node:crypto';
-import { isPrivateAddress } from '../../lib/core/ip.js';
-import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.js';
-import { AddressReporter } from './address-reporter.js';
+import { isPrivateAddress } from '../../lib/core/ip.ts';
+import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.ts';
+import { AddressReporter } from './address-reporter.ts';
 import {
   describeUdpFailure,
   LinkControlMessageType,
@@ -24,8 +24,8 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from './reachability-monitor.js';
-import { PROBES_PER_RETRY, REPEAT_MS, SilenceDetector } from './silence-detector.js';
+} from './reachability-monitor.ts';
+import { PROBES_PER_RETRY, REPEAT_MS, SilenceDetector } from './silence-detector.ts';
 
 /**
  * Delays between the first few probes. The first probe is often dropped because the peer has not

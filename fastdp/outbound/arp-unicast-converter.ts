@@ -15,14 +15,14 @@
  * and duplicate address detection are always flooded. Unicast requests are ordinary frames, so
  * legacy peers forward them too.
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
 import {
   type AddressResolutionMessage,
   type IpAddressMapKey,
   parseArpOrNdp,
-} from '../packet/arp-ndp.js';
-import { writeU48 } from '../packet/datagram-layout.js';
-import type { Frame } from '../packet/frame.js';
+} from '../packet/arp-ndp.ts';
+import { writeU48 } from '../packet/datagram-layout.ts';
+import type { Frame } from '../packet/frame.ts';
 
 /**
  * How long to wait for a reply before flooding. This exceeds most RTTs and is well below the

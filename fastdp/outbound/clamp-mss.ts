@@ -5,16 +5,16 @@
  * Source: RFC 9293 section 3.7.1, RFC 6691, RFC 1624.
  */
 
-import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import { readU16, writeU16 } from '../packet/datagram-layout.js';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import { readU16, writeU16 } from '../packet/datagram-layout.ts';
 import {
   ETHERTYPE_IPV4,
   ETHERTYPE_IPV6,
   type Frame,
   type FrameBytes,
   FrameKind,
-} from '../packet/frame.js';
-import { TCP } from '../packet/transport-protocol.js';
+} from '../packet/frame.ts';
+import { TCP } from '../packet/transport-protocol.ts';
 
 const TCP_SYN = 0x02;
 const OPTION_END = 0;

@@ -8,18 +8,18 @@
  * collected in a fixed pool of datagram builders. Each builder serves one next hop and DF flag.
  */
 
-import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { UnderlayPath } from '../../lib/core/socket-address.js';
-import type { DataPlaneCounters } from '../counters.js';
-import type { DatagramPort } from '../datagram-and-tap-ports.js';
-import { DropReason } from '../drop-reason.js';
-import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.js';
-import type { PieceNegotiator } from '../link/piece-negotiator.js';
-import { TCP_PATH } from '../link/tcp-fallback.js';
-import { SHARED_FLOW } from '../link/tcp-flow-labeller.js';
-import { BufferCopier } from '../packet/buffer-copier.js';
+import { MAX_BATCH_DATAGRAMS, type Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import type { DatagramPort } from '../datagram-and-tap-ports.ts';
+import { DropReason } from '../drop-reason.ts';
+import { type Link, NONCE_SEQUENCE_OFFSET } from '../link/link.ts';
+import type { PieceNegotiator } from '../link/piece-negotiator.ts';
+import { TCP_PATH } from '../link/tcp-fallback.ts';
+import { SHARED_FLOW } from '../link/tcp-flow-labeller.ts';
+import { BufferCopier } from '../packet/buffer-copier.ts';
 import {
   ENCAPSULATION_HEADER_BYTES,
   NACL_SECRETBOX_OFFSET,
@@ -28,20 +28,20 @@ import {
   writeEncapsulationHeader,
   writeU16,
   writeU32,
-} from '../packet/datagram-layout.js';
-import { Ecn, readEcn } from '../packet/ecn.js';
-import type { FrameBytes } from '../packet/frame.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
+} from '../packet/datagram-layout.ts';
+import { Ecn, readEcn } from '../packet/ecn.ts';
+import type { FrameBytes } from '../packet/frame.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
 import {
   cutIntoPieces,
   maxCuttableBytes,
   PIECE_HEADER_BYTES,
   pieceOverheadBytes,
-} from '../packet/pieces.js';
-import { TCP } from '../packet/transport-protocol.js';
-import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.js';
-import type { SendTarget } from './send-target.js';
-import { transmit } from './transmit-datagram.js';
+} from '../packet/pieces.ts';
+import { TCP } from '../packet/transport-protocol.ts';
+import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.ts';
+import type { SendTarget } from './send-target.ts';
+import { transmit } from './transmit-datagram.ts';
 
 const BUILDER_COUNT = 16;
 /** Total memory required by all datagram builders. */

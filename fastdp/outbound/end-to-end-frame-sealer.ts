@@ -4,38 +4,38 @@
  * packet.
  */
 
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DataPlaneCounters } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
-import type { Link } from '../link/link.js';
-import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
-import type { Frame, FrameBytes } from '../packet/frame.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { Link } from '../link/link.ts';
+import { copyBytes, MAX_FRAME_BYTES } from '../packet/datagram-layout.ts';
+import type { Frame, FrameBytes } from '../packet/frame.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
 import {
   buildIcmpTooBig,
   type IcmpErrorSink,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../packet/icmp-errors.js';
-import { PartialChecksum } from '../packet/partial-checksum.js';
+} from '../packet/icmp-errors.ts';
+import { PartialChecksum } from '../packet/partial-checksum.ts';
 import {
   GSO_WRAPPER_BYTES,
   MAX_WHOLE_SEALED_BYTES,
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
   writeGsoWrapper,
-} from '../packet/sealed-frame.js';
-import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.js';
-import { clampMss } from './clamp-mss.js';
-import { canCarryWhole, canSendWhole, type OutboundDatagramBuilder } from './datagram-builder.js';
+} from '../packet/sealed-frame.ts';
+import type { RelayedPeerKeyState, RelayedPeerKeyStore } from '../relayed-peer-key-store.ts';
+import { clampMss } from './clamp-mss.ts';
+import { canCarryWhole, canSendWhole, type OutboundDatagramBuilder } from './datagram-builder.ts';
 import {
   chooseMtuAction,
   type FragmentSink,
   fragmentFrame,
   isLostToMtu,
   MtuAction,
-} from './fragment.js';
-import type { SendTarget } from './send-target.js';
-import { TcpSegmentSplitter } from './split-tcp-segment.js';
+} from './fragment.ts';
+import type { SendTarget } from './send-target.ts';
+import { TcpSegmentSplitter } from './split-tcp-segment.ts';
 
 const EMPTY: FrameBytes = { buffer: new Uint8Array(0), offset: 0, bytes: 0 };
 

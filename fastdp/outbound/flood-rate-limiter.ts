@@ -4,7 +4,7 @@
  * frame's group. Broadcasts are limited at the workload's bridge port
  * (host/firewall/port-security-rules.ts).
  */
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 
 /**
  * Number of token buckets. Source addresses are hashed to buckets, so several addresses may share a

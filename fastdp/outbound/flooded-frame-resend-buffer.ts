@@ -12,9 +12,9 @@
  *
  * Source: spec/protocol.md 10.2.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { readU16, readU32, readU48, writeU32, writeU48 } from '../packet/datagram-layout.js';
-import { Frame, type FrameBytes, FrameKind, parseFrame } from '../packet/frame.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { readU16, readU32, readU48, writeU32, writeU48 } from '../packet/datagram-layout.ts';
+import { Frame, type FrameBytes, FrameKind, parseFrame } from '../packet/frame.ts';
 
 const REQUEST_MARKER = 0x574e_5301;
 const REQUEST = { marker: 14, id: 18, mac: 22, isLocal: 28, bytes: 29 } as const;

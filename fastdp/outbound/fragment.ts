@@ -12,12 +12,12 @@
  * drops such packets if they are too large, whereas this stage lets the underlay fragment the
  * datagram.
  */
-import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import type { LinkLifecycle } from '../link/link-lifecycle.js';
-import { checksumAdd, checksumFinish } from '../packet/checksum.js';
-import { copyBytes, readU16, writeU16 } from '../packet/datagram-layout.js';
-import { isDeliveryProbe } from '../packet/delivery-probe.js';
-import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.js';
+import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import type { LinkLifecycle } from '../link/link-lifecycle.ts';
+import { checksumAdd, checksumFinish } from '../packet/checksum.ts';
+import { copyBytes, readU16, writeU16 } from '../packet/datagram-layout.ts';
+import { isDeliveryProbe } from '../packet/delivery-probe.ts';
+import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.ts';
 
 const MIN_FRAME_BYTES = 60;
 const MORE_FRAGMENTS = 0x2000;

@@ -14,52 +14,52 @@
  * Source: spec/weave-net-2/wire-protocol.md 12.1 to 12.4, note C15.
  */
 
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { ActivePeerTracker } from '../active-peer-tracker.js';
-import type { AddressGuard } from '../address-guard.js';
-import type { DataPlaneCounters } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { WorkerGate } from '../gate/worker-gate.js';
-import type { Link } from '../link/link.js';
-import type { MacLookup } from '../mac-table.js';
-import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
-import { Frame, type FrameBytes } from '../packet/frame.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { ActivePeerTracker } from '../active-peer-tracker.ts';
+import type { AddressGuard } from '../address-guard.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { WorkerGate } from '../gate/worker-gate.ts';
+import type { Link } from '../link/link.ts';
+import type { MacLookup } from '../mac-table.ts';
+import { MAX_FRAME_BYTES } from '../packet/datagram-layout.ts';
+import { Frame, type FrameBytes } from '../packet/frame.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
 import {
   buildIcmpTooBig,
   type IcmpErrorSink,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../packet/icmp-errors.js';
-import { PartialChecksum } from '../packet/partial-checksum.js';
+} from '../packet/icmp-errors.ts';
+import { PartialChecksum } from '../packet/partial-checksum.ts';
 import {
   isSealedFrame,
   MIN_WHOLE_SEALED_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
-} from '../packet/sealed-frame.js';
-import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.js';
-import { clampMss } from './clamp-mss.js';
-import { canCarryWhole, type OutboundDatagramBuilder } from './datagram-builder.js';
-import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.js';
-import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.js';
+} from '../packet/sealed-frame.ts';
+import { type ArpUnicastConverter, MAX_ARP_FRAME_BYTES } from './arp-unicast-converter.ts';
+import { clampMss } from './clamp-mss.ts';
+import { canCarryWhole, type OutboundDatagramBuilder } from './datagram-builder.ts';
+import type { EndToEndFrameSealer } from './end-to-end-frame-sealer.ts';
+import { FloodRateLimiter, MAX_UNKNOWN_UNICAST_FRAMES_PER_SECOND } from './flood-rate-limiter.ts';
 import {
   FloodedFrameResendBuffer,
   isRequestFromMacOwner,
   toFloodNotice,
-} from './flooded-frame-resend-buffer.js';
+} from './flooded-frame-resend-buffer.ts';
 import {
   chooseMtuAction,
   type FragmentSink,
   fragmentFrame,
   isLostToMtu,
   MtuAction,
-} from './fragment.js';
-import type { MulticastLinkSelector } from './multicast-link-selector.js';
-import { SendTarget } from './send-target.js';
-import { TcpSegmentSplitter } from './split-tcp-segment.js';
-import { UnansweredRequestDetector } from './unanswered-request-detector.js';
+} from './fragment.ts';
+import type { MulticastLinkSelector } from './multicast-link-selector.ts';
+import { SendTarget } from './send-target.ts';
+import { TcpSegmentSplitter } from './split-tcp-segment.ts';
+import { UnansweredRequestDetector } from './unanswered-request-detector.ts';
 
 /** The result of a MAC table lookup for an unknown address. */
 const UNKNOWN_PEER = -1;

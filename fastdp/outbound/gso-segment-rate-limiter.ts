@@ -4,10 +4,10 @@
  * the connection's MSS, which is normally at least 536 bytes. UDP segments may have any size.
  * Source: RFC 9293 section 3.7.1; TCP_MIN_SND_MSS in Linux.
  */
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { DropReason } from '../drop-reason.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
-import { TCP } from '../packet/transport-protocol.js';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
+import { TCP } from '../packet/transport-protocol.ts';
 
 /** Minimum TCP payload per segment, which is the smallest MSS that Linux accepts. */
 export const MIN_TCP_SEGMENT_PAYLOAD_BYTES = 48;

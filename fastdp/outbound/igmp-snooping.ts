@@ -2,11 +2,11 @@
  * Snoops IGMP and MLD messages from local workloads, and queues them for the main thread, which
  * maintains the group membership table (features/multicast/).
  */
-import type { Mac } from '../../lib/core/mac.js';
-import type { MulticastSnoopingEvent } from '../../lib/core/multicast-group.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { Frame } from '../packet/frame.js';
-import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.js';
+import type { Mac } from '../../lib/core/mac.ts';
+import type { MulticastSnoopingEvent } from '../../lib/core/multicast-group.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { Frame } from '../packet/frame.ts';
+import { MulticastFrameKind, parseMembershipReports } from '../packet/igmp-mld.ts';
 
 /**
  * Rate limit for snooped messages: a burst of 2,000 tokens, then 1,000 per second. The main thread

@@ -2,11 +2,11 @@
  * Counts the multicast traffic sent by local workloads, for status reports and rate measurement.
  */
 
-import type { Mac } from '../../lib/core/mac.js';
-import { formatMulticastGroup, readMulticastGroup } from '../../lib/core/multicast-group.js';
-import type { MulticastStreamStats } from '../../lib/core/protocol-status.js';
-import type { Frame } from '../packet/frame.js';
-import { getFrameIpFamily, getMulticastDestinationOffset } from '../packet/igmp-mld.js';
+import type { Mac } from '../../lib/core/mac.ts';
+import { formatMulticastGroup, readMulticastGroup } from '../../lib/core/multicast-group.ts';
+import type { MulticastStreamStats } from '../../lib/core/protocol-status.ts';
+import type { Frame } from '../packet/frame.ts';
+import { getFrameIpFamily, getMulticastDestinationOffset } from '../packet/igmp-mld.ts';
 
 /** Maximum number of streams tracked. A stream is the traffic from one workload to one group. */
 const MAX_STREAMS = 1_024;

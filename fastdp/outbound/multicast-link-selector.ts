@@ -14,21 +14,21 @@
  * Groups are identified by MAC address, for both IPv4 and IPv6. Several groups can share a MAC
  * address, so a host may receive more than it needs.
  */
-import type { Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { ActivePeerTracker } from '../active-peer-tracker.js';
-import type { ForwardingTable } from '../forwarding-table.js';
-import type { Link } from '../link/link.js';
-import type { Frame } from '../packet/frame.js';
-import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.js';
+import type { Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { ActivePeerTracker } from '../active-peer-tracker.ts';
+import type { ForwardingTable } from '../forwarding-table.ts';
+import type { Link } from '../link/link.ts';
+import type { Frame } from '../packet/frame.ts';
+import { classifyMulticastFrame, MulticastFrameKind } from '../packet/igmp-mld.ts';
 import {
   FloodRateLimiter,
   MAX_FLOODED_MULTICAST_COPIES_PER_SECOND,
   MAX_RATE_LIMIT_TOKENS_PER_FRAME,
-} from './flood-rate-limiter.js';
-import { IgmpSnooping } from './igmp-snooping.js';
-import { MulticastCounters } from './multicast-counters.js';
+} from './flood-rate-limiter.ts';
+import { IgmpSnooping } from './igmp-snooping.ts';
+import { MulticastCounters } from './multicast-counters.ts';
 
 /** Maximum number of cached group routes per source. The cache is cleared when it fills up. */
 const MAX_GROUP_ROUTES = 8_192;

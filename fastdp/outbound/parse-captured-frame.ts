@@ -2,13 +2,13 @@
  * First outbound stage: parses a captured frame and decides whether it may leave this host.
  * Source: spec/weave-net-2/wire-protocol.md 12.1 steps 1 to 3.
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { DropReason } from '../drop-reason.js';
-import type { MacLookup } from '../mac-table.js';
-import { MAX_FRAME_BYTES } from '../packet/datagram-layout.js';
-import { type Frame, parseFrame } from '../packet/frame.js';
-import { isSealedFrame } from '../packet/sealed-frame.js';
-import { isFloodNotice } from './flooded-frame-resend-buffer.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { MacLookup } from '../mac-table.ts';
+import { MAX_FRAME_BYTES } from '../packet/datagram-layout.ts';
+import { type Frame, parseFrame } from '../packet/frame.ts';
+import { isSealedFrame } from '../packet/sealed-frame.ts';
+import { isFloodNotice } from './flooded-frame-resend-buffer.ts';
 
 /** The spanning tree multicast address, 01:80:c2:00:00:00. */
 const SPANNING_TREE_MAC = 0x0180_c200_0000;

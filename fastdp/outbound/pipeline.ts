@@ -3,17 +3,17 @@
  * transmit. Relayed frames enter at the forwarding stage.
  * Source: spec/weave-net-2/wire-protocol.md 12.1.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DataPlaneCounters } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
-import type { ForwardingLoopDetector } from '../forwarding-loop-detector.js';
-import type { MacLookup } from '../mac-table.js';
-import { Frame } from '../packet/frame.js';
-import type { GsoFrame } from '../packet/gso-frame.js';
-import type { FrameForwarder } from './frame-forwarder.js';
-import { GsoSegmentRateLimiter } from './gso-segment-rate-limiter.js';
-import { parseCapturedFrame } from './parse-captured-frame.js';
-import { SendTarget } from './send-target.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DataPlaneCounters } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
+import type { ForwardingLoopDetector } from '../forwarding-loop-detector.ts';
+import type { MacLookup } from '../mac-table.ts';
+import { Frame } from '../packet/frame.ts';
+import type { GsoFrame } from '../packet/gso-frame.ts';
+import type { FrameForwarder } from './frame-forwarder.ts';
+import { GsoSegmentRateLimiter } from './gso-segment-rate-limiter.ts';
+import { parseCapturedFrame } from './parse-captured-frame.ts';
+import { SendTarget } from './send-target.ts';
 
 export interface OutboundPipelineDeps {
   readonly macs: MacLookup;

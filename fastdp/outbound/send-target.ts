@@ -4,8 +4,8 @@
  * The peer name fields are initialised to null on purpose. If they only ever held numbers, V8 would
  * store them as unboxed doubles and allocate a heap number each time one is read.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Link } from '../link/link.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Link } from '../link/link.ts';
 
 export class SendTarget {
   /** The link to the next hop, or null if it has not been resolved. */

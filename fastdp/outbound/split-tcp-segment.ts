@@ -3,14 +3,14 @@
  * connection whose path narrows after the handshake, or at a relay that cannot read the handshake.
  * Its sender may be on the Internet, behind a firewall that drops our ICMP errors.
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { DataViewCache, foldChecksum, onesComplementSum } from '../packet/checksum.js';
-import { copyBytes } from '../packet/datagram-layout.js';
-import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.js';
-import { GsoFrame } from '../packet/gso-frame.js';
-import { TCP } from '../packet/transport-protocol.js';
-import type { FragmentSink } from './fragment.js';
-import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { DataViewCache, foldChecksum, onesComplementSum } from '../packet/checksum.ts';
+import { copyBytes } from '../packet/datagram-layout.ts';
+import { type Frame, type FrameBytes, FrameKind } from '../packet/frame.ts';
+import { GsoFrame } from '../packet/gso-frame.ts';
+import { TCP } from '../packet/transport-protocol.ts';
+import type { FragmentSink } from './fragment.ts';
+import { USUAL_SEGMENT_BYTES } from './gso-segment-rate-limiter.ts';
 
 /** SYN, RST and URG, which must not be repeated in each piece. */
 const UNSPLITTABLE_FLAGS = 0x26;

@@ -3,9 +3,9 @@
  * current endpoint.
  * Source: spec/weave-net-2/wire-protocol.md 10.1.
  */
-import type { UnderlayPath } from '../../lib/core/socket-address.js';
-import type { DatagramPort } from '../datagram-and-tap-ports.js';
-import type { Link } from '../link/link.js';
+import type { UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { DatagramPort } from '../datagram-and-tap-ports.ts';
+import type { Link } from '../link/link.ts';
 
 /**
  * Queues the data that the caller has just written to the send buffer. The data is `bytes` long and

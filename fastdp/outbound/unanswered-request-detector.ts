@@ -2,9 +2,9 @@
  * Notices ARP and NDP requests that workloads repeat. If another host's bridge loses frames, they
  * are the only sign of it, because no frame is ever addressed to that host.
  */
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.js';
-import { type IpAddressMapKey, parseArpOrNdp } from '../packet/arp-ndp.js';
-import type { Frame } from '../packet/frame.js';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.ts';
+import { type IpAddressMapKey, parseArpOrNdp } from '../packet/arp-ndp.ts';
+import type { Frame } from '../packet/frame.ts';
 
 /** Linux repeats a request every second. A quicker repeat is the flood after a unicast request. */
 const REPEAT_MS = { min: 500, max: 5_000 };

@@ -1,7 +1,7 @@
 /** Parses ARP (RFC 826) and IPv6 neighbour discovery (RFC 4861 4.3, 4.4) requests and replies. */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { readU16, readU32, readU48 } from './datagram-layout.js';
-import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { readU16, readU32, readU48 } from './datagram-layout.ts';
+import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.ts';
 
 /** An IP address as a map key: an unsigned number for IPv4, or a 16-character string for IPv6. */
 export type IpAddressMapKey = number | string;

@@ -2,7 +2,7 @@
  * Copies bytes between buffers while avoiding allocation. Short copies use a loop, and copies
  * within one ArrayBuffer use `copyWithin`. Only the remaining cases allocate a view.
  */
-import { copyBytes } from './datagram-layout.js';
+import { copyBytes } from './datagram-layout.ts';
 
 /** Size up to which a byte loop is faster than a native call. */
 const LOOP_BYTES = 64;

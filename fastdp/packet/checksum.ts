@@ -1,5 +1,5 @@
 /** Computes the Internet checksum. Source: RFC 1071. */
-import { readU16 } from './datagram-layout.js';
+import { readU16 } from './datagram-layout.ts';
 
 /**
  * Adds 16-bit words to a running sum. A trailing odd byte is treated as the high half of a word.

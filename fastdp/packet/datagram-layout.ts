@@ -23,11 +23,11 @@
  * Peer names are 48-bit numbers. Each is read as a 16-bit and a 32-bit integer, to avoid using
  * BigInt on the hot path.
  */
-import type { Family } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
-import { DropReason } from '../drop-reason.js';
+import type { Family } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import { DropReason } from '../drop-reason.ts';
 
 export const WIRE_PEER_NAME_BYTES = 6;
 export const NACL_SEQUENCE_NUMBER_OFFSET = 6;

@@ -3,8 +3,8 @@
  * frame, but do not count as a workload's traffic.
  * Source: spec/protocol.md 6.4.
  */
-import { readU16, readU32 } from './datagram-layout.js';
-import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.js';
+import { readU16, readU32 } from './datagram-layout.ts';
+import { ETHERTYPE_ARP, type Frame, FrameKind } from './frame.ts';
 
 /** The destination of a TCP probe: 224.0.0.254, a link-local group for experiments (RFC 4727). */
 export const PROBE_ADDRESS = 0xe000_00fe;

@@ -2,9 +2,9 @@
  * Reads and changes the Explicit Congestion Notification (ECN) field of the IP packet in a frame.
  * Source: RFC 3168 section 5; RFC 6040 section 4 for tunnels.
  */
-import { foldChecksum } from './checksum.js';
-import { readU16, writeU16 } from './datagram-layout.js';
-import { findIpHeader, isIpv4At } from './frame.js';
+import { foldChecksum } from './checksum.ts';
+import { readU16, writeU16 } from './datagram-layout.ts';
+import { findIpHeader, isIpv4At } from './frame.ts';
 
 /** The ECN codepoints: not ECN-capable, the two ECN-capable values, and congestion experienced. */
 export const Ecn = { notEct: 0, ect1: 1, ect0: 2, ce: 3 } as const;

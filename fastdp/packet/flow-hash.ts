@@ -1,8 +1,8 @@
 /** Hashes the fields that identify the flow of an Ethernet frame. */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { readU16 } from './datagram-layout.js';
-import { findIpHeader, isIpv4At } from './frame.js';
-import { TCP, UDP } from './transport-protocol.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { readU16 } from './datagram-layout.ts';
+import { findIpHeader, isIpv4At } from './frame.ts';
+import { TCP, UDP } from './transport-protocol.ts';
 
 /** The "more fragments" flag and the fragment offset of an IPv4 header. */
 const FRAGMENT_BITS = 0x3fff;

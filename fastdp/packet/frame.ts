@@ -4,8 +4,8 @@
  * when a MAC address differs from the previous frame's.
  * Source: spec/weave-net-2/wire-protocol.md 10.8; IEEE 802.1Q; RFC 791; RFC 8200.
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { readU16, readU32, readU48 } from './datagram-layout.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { readU16, readU32, readU48 } from './datagram-layout.ts';
 
 export const ETHERTYPE_IPV4 = 0x0800;
 export const ETHERTYPE_ARP = 0x0806;

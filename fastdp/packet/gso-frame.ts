@@ -5,8 +5,8 @@
  * Source: RFC 9293 section 3.1, RFC 768, RFC 8200 section 8.1, and
  * Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { completeChecksum, foldChecksum, onesComplementSum } from './checksum.js';
-import { TCP, TransportHeader, type TransportProtocol } from './transport-protocol.js';
+import { completeChecksum, foldChecksum, onesComplementSum } from './checksum.ts';
+import { TCP, TransportHeader, type TransportProtocol } from './transport-protocol.ts';
 
 const TCP_FIN = 0x01;
 const TCP_PSH = 0x08;

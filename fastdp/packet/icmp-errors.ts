@@ -7,12 +7,12 @@
  *   IPv4   Ethernet, tags | IP header (20) | type code sum 0000 mtu16 | original IP header, 8 bytes
  *   IPv6   Ethernet, tags | IP header (40) | type code sum mtu32      | packet; 1280 in total
  */
-import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { checksumAdd, checksumFinish } from './checksum.js';
-import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.js';
-import { isDeliveryProbe } from './delivery-probe.js';
-import { type Frame, FrameKind } from './frame.js';
+import { ETHERNET_HEADER_BYTES, IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { checksumAdd, checksumFinish } from './checksum.ts';
+import { copyBytes, readU16, readU32, writeU16, writeU32 } from './datagram-layout.ts';
+import { isDeliveryProbe } from './delivery-probe.ts';
+import { type Frame, FrameKind } from './frame.ts';
 
 /** Maximum size of an ICMP error frame, including two VLAN tags. */
 export const MAX_ICMP_ERROR_FRAME_BYTES = ETHERNET_HEADER_BYTES + 8 + IPV6_MIN_MTU;

@@ -3,19 +3,19 @@
  * Source: RFC 1112, 2236, 3376 (IGMPv1 to 3), 2710, 3810 (MLDv1 and 2), 7761 (PIM).
  */
 
-import type { Family } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.js';
+import type { Family } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.ts';
 import {
   isSnoopedGroup,
   type MulticastMembershipQuery,
   type MulticastMembershipReport,
   multicastGroupToBytes,
   readMulticastGroup,
-} from '../../lib/core/multicast-group.js';
-import { checksumAdd, checksumFinish } from './checksum.js';
-import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.js';
+} from '../../lib/core/multicast-group.ts';
+import { checksumAdd, checksumFinish } from './checksum.ts';
+import { readU16, writeU16, writeU32, writeU48 } from './datagram-layout.ts';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type Frame, FrameKind } from './frame.ts';
 
 export const MulticastFrameKind = {
   /**

@@ -10,12 +10,12 @@
  * is hidden, but any 16-bit checksum misses errors at the same rate.
  * Source: RFC 768, RFC 9293 3.1, RFC 8200 8.1; VIRTIO 1.2 section 5.1.6.2.
  */
-import { IPV4_FRAGMENT_MASK } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { completeChecksum, DataViewCache } from './checksum.js';
-import { readU16 } from './datagram-layout.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, ETHERTYPE_QINQ, ETHERTYPE_VLAN } from './frame.js';
-import { findTransportProtocol } from './transport-protocol.js';
+import { IPV4_FRAGMENT_MASK } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { completeChecksum, DataViewCache } from './checksum.ts';
+import { readU16 } from './datagram-layout.ts';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, ETHERTYPE_QINQ, ETHERTYPE_VLAN } from './frame.ts';
+import { findTransportProtocol } from './transport-protocol.ts';
 
 const IPV4_BYTES = 20;
 const IPV6_BYTES = 40;

@@ -13,8 +13,8 @@
  *   sealed datagram       AAAAAAbBBBBBBcCC
  *   pieces               hAAAAAA hBBBBBB hCCbc
  */
-import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.js';
-import { copyBytes, readU16, writeU16 } from './datagram-layout.js';
+import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
+import { copyBytes, readU16, writeU16 } from './datagram-layout.ts';
 
 export const PIECE_POSITION_OFFSET = 6;
 export const PIECE_HEADER_BYTES = 8;

@@ -15,7 +15,7 @@
  *
  *   zeros (14) | marker (4) | segment size u16be | GSO frame
  */
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
 import {
   AEAD_TAG_BYTES,
   ENCAPSULATION_HEADER_BYTES,
@@ -25,7 +25,7 @@ import {
   writeU16,
   writeU32,
   writeU48,
-} from './datagram-layout.js';
+} from './datagram-layout.ts';
 
 const DESTINATION = 0x0257_4e00_0000;
 const SOURCE = 0x0257_4e00_0100;

@@ -6,9 +6,9 @@ import {
   IPV4_FRAGMENT_MASK,
   IPV6_OPTION_HEADERS,
   PROTOCOLS_WITHOUT_OFFLOADS,
-} from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, ETHERTYPE_QINQ, ETHERTYPE_VLAN } from './frame.js';
+} from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, ETHERTYPE_QINQ, ETHERTYPE_VLAN } from './frame.ts';
 
 const ETHERTYPE_ARP = 0x0806;
 const NOT_IP = -1;

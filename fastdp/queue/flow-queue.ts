@@ -4,12 +4,12 @@
  * Frames of one flow stay in order.
  * Source: RFC 8290 section 4.
  */
-import type { DataPlaneCounters } from '../counters.js';
-import { DropReason } from '../drop-reason.js';
-import { markCongestion } from '../packet/ecn.js';
-import { hashFlow } from '../packet/flow-hash.js';
-import { Codel } from './codel.js';
-import { FrameRing, NO_ENTRY } from './frame-ring.js';
+import type { DataPlaneCounters } from '../counters.ts';
+import { DropReason } from '../drop-reason.ts';
+import { markCongestion } from '../packet/ecn.ts';
+import { hashFlow } from '../packet/flow-hash.ts';
+import { Codel } from './codel.ts';
+import { FrameRing, NO_ENTRY } from './frame-ring.ts';
 
 /** Number of hash buckets, which must be a power of two. */
 export const FLOW_COUNT = 1024;

@@ -3,10 +3,10 @@
  * sealing hides their flows. The socket also holds frames for this host, so CoDel acts only while
  * nearly all traffic is relayed. Otherwise a drop would hit a flow that did not cause the delay.
  */
-import type { DataPlaneCounters } from '../counters.js';
-import { markCongestion } from '../packet/ecn.js';
-import type { FrameBytes } from '../packet/frame.js';
-import { CODEL_INTERVAL_MS, Codel } from './codel.js';
+import type { DataPlaneCounters } from '../counters.ts';
+import { markCongestion } from '../packet/ecn.ts';
+import type { FrameBytes } from '../packet/frame.ts';
+import { CODEL_INTERVAL_MS, Codel } from './codel.ts';
 
 /** Frames below this size are never dropped, because they cannot be bulk data. */
 const MIN_BULK_FRAME_BYTES = 256;

@@ -1,19 +1,19 @@
 /** The contexts of access rules and grants, and what they say about the identities of hosts. */
 
-import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { HostContext } from '../../host/context.js';
-import type { RoutedNetwork } from '../../host/filter/filter-rule.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Cidr, Ip } from '../../lib/core/ip.js';
-import { cidrsOverlap, toHostCidr } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { NameService } from '../../workloads/names/name-service.js';
-import { NO_PUBLISHED_PORTS, type PublishedPorts, toRulePorts } from './rules/published-ports.js';
-import type { AllowRuleIdentity } from './rules/rule.js';
-import type { AccessState } from './state.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.ts';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import type { HostContext } from '../../host/context.ts';
+import type { RoutedNetwork } from '../../host/filter/filter-rule.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.ts';
+import { toDnsLabel } from '../../lib/core/domain-name.ts';
+import type { Cidr, Ip } from '../../lib/core/ip.ts';
+import { cidrsOverlap, toHostCidr } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { NameService } from '../../workloads/names/name-service.ts';
+import { NO_PUBLISHED_PORTS, type PublishedPorts, toRulePorts } from './rules/published-ports.ts';
+import type { AllowRuleIdentity } from './rules/rule.ts';
+import type { AccessState } from './state.ts';
 
 /** What exists when enforcement starts, which is before the mesh and DNS do. */
 export type EnforcementContext = HostContext<unknown, AccessState>;

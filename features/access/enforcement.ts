@@ -5,32 +5,32 @@
  *   rules ─▶ grants hide records, and guard addresses ─▶ names ─▶ tables ─▶ the gate relies on them
  */
 
-import type { DnsEntryFilter } from '../../dns/name-registry.js';
-import { TABLES } from '../../host/firewall/layout.js';
-import type { LinkState } from '../../host/linux/link-state.js';
+import type { DnsEntryFilter } from '../../dns/name-registry.ts';
+import { TABLES } from '../../host/firewall/layout.ts';
+import type { LinkState } from '../../host/linux/link-state.ts';
 import {
   type KernelPlan,
   lastAppliedPlan,
   type PlanState,
-} from '../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.js';
-import { ROOT_DOMAIN } from '../../lib/core/domain-name.js';
-import { errorText } from '../../lib/core/errors.js';
-import { noteChange } from '../../lib/core/io/commit-barrier.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { truncateText } from '../../lib/core/untrusted-text.js';
-import type { WorkloadRules } from '../../workloads/names/name-service.js';
+} from '../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
+import { ROOT_DOMAIN } from '../../lib/core/domain-name.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { noteChange } from '../../lib/core/io/commit-barrier.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { truncateText } from '../../lib/core/untrusted-text.ts';
+import type { WorkloadRules } from '../../workloads/names/name-service.ts';
 import {
   type AccessContext,
   type EnforcementContext,
   hasDns,
   type RuleNames,
   readPublishedPorts,
-} from './context.js';
-import type { AdminGate } from './guards/admin-gate.js';
-import type { GrantService } from './guards/grant-service.js';
-import { DenialCounter } from './metrics.js';
-import { RuleNameTracker } from './names/rule-name-tracker.js';
+} from './context.ts';
+import type { AdminGate } from './guards/admin-gate.ts';
+import type { GrantService } from './guards/grant-service.ts';
+import { DenialCounter } from './metrics.ts';
+import { RuleNameTracker } from './names/rule-name-tracker.ts';
 import {
   type AllowRule,
   FLAT_RULE,
@@ -39,12 +39,12 @@ import {
   isFlatRule,
   listRuleNames,
   parseAndSortRules,
-} from './rules/rule.js';
-import { createRuleFault, type RuleFault } from './rules/rule-faults.js';
-import { listSavedRules, type RuleSource } from './rules/rule-source.js';
-import { BlockedFlowHistory } from './tables/blocked-flow-history.js';
-import { recordLostVmNames, updateLostVmNames } from './tables/bridge-port-tracker.js';
-import { RuleTables } from './tables/rule-tables.js';
+} from './rules/rule.ts';
+import { createRuleFault, type RuleFault } from './rules/rule-faults.ts';
+import { listSavedRules, type RuleSource } from './rules/rule-source.ts';
+import { BlockedFlowHistory } from './tables/blocked-flow-history.ts';
+import { recordLostVmNames, updateLostVmNames } from './tables/bridge-port-tracker.ts';
+import { RuleTables } from './tables/rule-tables.ts';
 
 const MAX_TEXT_CHARS = 300;
 

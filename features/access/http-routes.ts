@@ -5,17 +5,17 @@ import {
   AllowRuleEndpoints,
   type ChangeConfirmations,
   GrantEndpoints,
-} from '../../lib/api/allow-and-route-endpoints.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { parseGrantSubject } from '../../lib/core/grant.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { parseGrantSubject } from '../../lib/core/grant.ts';
 import {
   createGetRoute,
   createPostRoute,
   type Route,
-} from '../../lib/core/http/io/route-helpers.js';
-import type { RuleCommands } from './commands/rule-commands.js';
-import type { RuleDiagnostics } from './explain/rule-diagnostics.js';
-import type { GrantService } from './guards/grant-service.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import type { RuleCommands } from './commands/rule-commands.ts';
+import type { RuleDiagnostics } from './explain/rule-diagnostics.ts';
+import type { GrantService } from './guards/grant-service.ts';
 
 const argument = z.string().max(300);
 const ruleRequest = z.strictObject({

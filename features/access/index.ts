@@ -1,25 +1,25 @@
 /** The entry point of `weave allow` and `weave grant`, and of the closing of admins to workers. */
 
-import type { ChangeConfirmations } from '../../lib/api/allow-and-route-endpoints.js';
-import { RequestError, WeaveError } from '../../lib/core/errors.js';
-import { ChangeConfirmer } from './commands/change-confirmer.js';
-import { PublishedPortRules } from './commands/published-port-rules.js';
-import { RuleCommands } from './commands/rule-commands.js';
-import { type AccessContext, hasDns } from './context.js';
-import { Enforcement } from './enforcement.js';
-import { RuleDiagnostics } from './explain/rule-diagnostics.js';
-import { AdminGate } from './guards/admin-gate.js';
-import { GrantService } from './guards/grant-service.js';
-import { createOtherDnsGuard } from './guards/other-dns-guard.js';
-import { createAllowRuleRoutes, createGrantRoutes } from './http-routes.js';
-import { registerRuleMetrics } from './metrics.js';
-import { createPublisherCheck } from './names/target-record-trust.js';
-import { createRuleFault, RuleFaultExchange } from './rules/rule-faults.js';
-import { listSavedRules, RuleSource } from './rules/rule-source.js';
-import type { AccessState } from './state.js';
-import { describeLostVmName } from './tables/bridge-port-tracker.js';
+import type { ChangeConfirmations } from '../../lib/api/allow-and-route-endpoints.ts';
+import { RequestError, WeaveError } from '../../lib/core/errors.ts';
+import { ChangeConfirmer } from './commands/change-confirmer.ts';
+import { PublishedPortRules } from './commands/published-port-rules.ts';
+import { RuleCommands } from './commands/rule-commands.ts';
+import { type AccessContext, hasDns } from './context.ts';
+import { Enforcement } from './enforcement.ts';
+import { RuleDiagnostics } from './explain/rule-diagnostics.ts';
+import { AdminGate } from './guards/admin-gate.ts';
+import { GrantService } from './guards/grant-service.ts';
+import { createOtherDnsGuard } from './guards/other-dns-guard.ts';
+import { createAllowRuleRoutes, createGrantRoutes } from './http-routes.ts';
+import { registerRuleMetrics } from './metrics.ts';
+import { createPublisherCheck } from './names/target-record-trust.ts';
+import { createRuleFault, RuleFaultExchange } from './rules/rule-faults.ts';
+import { listSavedRules, RuleSource } from './rules/rule-source.ts';
+import type { AccessState } from './state.ts';
+import { describeLostVmName } from './tables/bridge-port-tracker.ts';
 
-export { findCutConnections } from './upgrade-check.js';
+export { findCutConnections } from './upgrade-check.ts';
 export { Enforcement };
 
 const CHECK_INTERVAL_MS = 1000;

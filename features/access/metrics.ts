@@ -1,6 +1,6 @@
 /** The Prometheus metrics of the access rules. */
 
-import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.ts';
 
 /** Maximum number of series with a target's name. Series are never removed. */
 const MAX_NAMED_SERIES = 100;

@@ -1,5 +1,5 @@
 /** The kinds of problems that the access rules of this host can have. */
-import { defineWarning } from '../../lib/core/problem.js';
+import { defineWarning } from '../../lib/core/problem.ts';
 
 export const RULE_UNSIGNED = defineWarning('rule-unsigned', {
   meaning: 'A rule no longer has a valid admin signature, so other hosts may not enforce it.',

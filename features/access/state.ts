@@ -1,7 +1,7 @@
 /** Defines the keys of access rules and grants in `state.json`. */
 import * as z from 'zod';
-import { ip, peerName } from '../../lib/core/schemas.js';
-import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
+import { ip, peerName } from '../../lib/core/schemas.ts';
+import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.ts';
 
 export const ruleNameSchema = z.string().regex(/^\w[\w.-]{0,253}$/);
 

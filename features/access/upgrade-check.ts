@@ -3,16 +3,16 @@
  * does not close admins. It uses only the running router's API and the kernel, because this process
  * has no state yet.
  */
-import type { HostContext } from '../../host/context.js';
-import type { ConnectionAttempt } from '../../host/filter/filter-rule.js';
-import { runInsideNetns } from '../../host/linux/netns-manager.js';
-import { AllowRuleEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import type { RouterClient } from '../../lib/api/router-client.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { EXTERNAL_ADDRESS_ID, isContainerId } from '../../lib/core/containers.js';
-import { stripDnsDomain } from '../../lib/core/domain-name.js';
-import { EVERY_SUBJECT } from '../../lib/core/grant.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
+import type { HostContext } from '../../host/context.ts';
+import type { ConnectionAttempt } from '../../host/filter/filter-rule.ts';
+import { runInsideNetns } from '../../host/linux/netns-manager.ts';
+import { AllowRuleEndpoints } from '../../lib/api/allow-and-route-endpoints.ts';
+import type { RouterClient } from '../../lib/api/router-client.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { EXTERNAL_ADDRESS_ID, isContainerId } from '../../lib/core/containers.ts';
+import { stripDnsDomain } from '../../lib/core/domain-name.ts';
+import { EVERY_SUBJECT } from '../../lib/core/grant.ts';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,14 +23,14 @@ import {
   parseIp,
   parseIpOrNull,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import { toIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
-import { isVmId } from '../../workloads/vms/vm-registry.js';
-import { IP_PROTOCOLS } from './guards/openings.js';
-import { listIncomingTcpConnections } from './rules/incoming-connections.js';
-import { type AllowRule, FLAT_RULE, formatAllowCommand, formatAllowRule } from './rules/rule.js';
+} from '../../lib/core/ip.ts';
+import { toIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
+import { isVmId } from '../../workloads/vms/vm-registry.ts';
+import { IP_PROTOCOLS } from './guards/openings.ts';
+import { listIncomingTcpConnections } from './rules/incoming-connections.ts';
+import { type AllowRule, FLAT_RULE, formatAllowCommand, formatAllowRule } from './rules/rule.ts';
 
 const MAX_NAMED_CONNECTIONS = 10;
 

@@ -10,10 +10,10 @@ import {
   MAX_SURVEYED_HOSTS,
   type SurveyedHost,
   type ThroughputRates,
-} from '../../lib/api/host-survey.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { SurveyMessage } from './survey-message.js';
+} from '../../lib/api/host-survey.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { SurveyMessage } from './survey-message.ts';
 
 export const ANSWER_TIMEOUT_MS = 3_000;
 /** How long an answer counts, and how long the results are reported after the last round. */

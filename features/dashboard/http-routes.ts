@@ -1,25 +1,25 @@
 /** The HTTP routes for the dashboard's static files and JSON data. */
 
 import { readFile } from 'node:fs/promises';
-import { SURVEY_ENDPOINT } from '../../lib/api/host-survey.js';
-import { ApiPath } from '../../lib/api/http-paths.js';
+import { SURVEY_ENDPOINT } from '../../lib/api/host-survey.ts';
+import { ApiPath } from '../../lib/api/http-paths.ts';
 import {
   type NetworkEvent,
   type NetworkHistory,
   OverviewEndpoints,
-} from '../../lib/api/network-overview.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import { sendResponse } from '../../lib/core/http/io/http-routes.js';
+} from '../../lib/api/network-overview.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.ts';
+import { sendResponse } from '../../lib/core/http/io/http-routes.ts';
 import {
   createGetRoute,
   type Route,
   STATUS_LISTENER_ROUTE_OPTIONS,
-} from '../../lib/core/http/io/route-helpers.js';
-import { resolvePackageFile } from '../../lib/core/io/package-file.js';
-import { singleFlight } from '../../lib/core/io/waiting.js';
-import { buildDashboardOverview } from '../../lib/health/build-overview.js';
-import type { SurveyService } from './survey-service.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
+import { singleFlight } from '../../lib/core/io/waiting.ts';
+import { buildDashboardOverview } from '../../lib/health/build-overview.ts';
+import type { SurveyService } from './survey-service.ts';
 
 /** The content security policy. It allows only same-origin resources and forbids framing. */
 const POLICY = [

@@ -4,18 +4,18 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.js';
-import { formatEvent } from '../../lib/api/overview-format.js';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
-import { formatPeerName } from '../../lib/core/peer-name.js';
-import { LinkHistory } from '../../lib/health/link-history.js';
-import { NetworkEventLog } from '../../lib/health/network-event-log.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { createDashboardRoutes, type DashboardReporter } from './http-routes.js';
-import { NetworkSampler, SAMPLE_INTERVAL_MS, type SampledReporter } from './network-sampler.js';
-import { RttExchange } from './rtt-exchange.js';
-import type { DashboardState } from './state.js';
-import { SurveyService } from './survey-service.js';
+import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.ts';
+import { formatEvent } from '../../lib/api/overview-format.ts';
+import type { RouterFeature } from '../../lib/api/router-feature.ts';
+import { formatPeerName } from '../../lib/core/peer-name.ts';
+import { LinkHistory } from '../../lib/health/link-history.ts';
+import { NetworkEventLog } from '../../lib/health/network-event-log.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { createDashboardRoutes, type DashboardReporter } from './http-routes.ts';
+import { NetworkSampler, SAMPLE_INTERVAL_MS, type SampledReporter } from './network-sampler.ts';
+import { RttExchange } from './rtt-exchange.ts';
+import type { DashboardState } from './state.ts';
+import { SurveyService } from './survey-service.ts';
 
 export { RttExchange, SurveyService };
 

@@ -4,9 +4,9 @@
  * also logs the problems that have begun or ended.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { identifyProblem } from '../../lib/core/problem.js';
-import { buildNetworkSnapshot, type NetworkSnapshot } from '../../lib/health/build-overview.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { identifyProblem } from '../../lib/core/problem.ts';
+import { buildNetworkSnapshot, type NetworkSnapshot } from '../../lib/health/build-overview.ts';
 
 export const SAMPLE_INTERVAL_MS = 10_000;
 /** An event needs two consecutive samples that agree, and some of its causes arrive late. */

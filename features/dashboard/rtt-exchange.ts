@@ -6,10 +6,10 @@
  * The router passes other hosts' measurements to the browser without decoding them. Their format is
  * described in lib/api/network-overview.ts.
  */
-import { type NetworkHistory, RTT_ENCODING } from '../../lib/api/network-overview.js';
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
+import { type NetworkHistory, RTT_ENCODING } from '../../lib/api/network-overview.ts';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.ts';
 
 const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
 /**

@@ -1,6 +1,6 @@
 /** The dashboard's section of `state.json`. */
 import * as z from 'zod';
-import { HEALTH_LEVELS, HOST_STATES } from '../../lib/api/network-overview.js';
+import { HEALTH_LEVELS, HOST_STATES } from '../../lib/api/network-overview.ts';
 
 const networkEvent = z.object({
   atSeconds: z.number(),

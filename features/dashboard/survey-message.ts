@@ -1,9 +1,9 @@
 /** The survey's messages, which hold codes and words only. Source: spec/protocol.md 6.7. */
 import * as z from 'zod';
-import { MAX_CLAIMED } from '../../lib/api/host-survey.js';
-import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { parseJsonOrNull, toSafeWord } from '../../lib/core/untrusted-text.js';
+import { MAX_CLAIMED } from '../../lib/api/host-survey.ts';
+import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { parseJsonOrNull, toSafeWord } from '../../lib/core/untrusted-text.ts';
 
 /** This is more than the largest valid answer. */
 const MAX_MESSAGE_BYTES = 1 << 20;

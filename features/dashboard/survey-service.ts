@@ -2,18 +2,18 @@
 import { createHash } from 'node:crypto';
 import { EventEmitter, on } from 'node:events';
 import { readFileSync } from 'node:fs';
-import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
-import type { ByteCounts, HostClaims, SurveyReply } from '../../lib/api/host-survey.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { errorFields } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { describeOwnHost } from '../../lib/health/describe-own-host.js';
-import type { GossipSender } from '../../mesh/gossip-channel.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { ANSWER_TIMEOUT_MS, HostSurvey } from './host-survey.js';
-import { decodeSurveyMessage, encodeSurveyMessage, type SurveyMessage } from './survey-message.js';
+import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.ts';
+import type { ByteCounts, HostClaims, SurveyReply } from '../../lib/api/host-survey.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { describeOwnHost } from '../../lib/health/describe-own-host.ts';
+import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { ANSWER_TIMEOUT_MS, HostSurvey } from './host-survey.ts';
+import { decodeSurveyMessage, encodeSurveyMessage, type SurveyMessage } from './survey-message.ts';
 
 /** The questions that this host answers, from all hosts together. */
 const ANSWER_RATE = { capacity: 256, refillMs: 10 } as const;

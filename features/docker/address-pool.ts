@@ -10,10 +10,10 @@
  */
 
 import { randomBytes } from 'node:crypto';
-import { parseSubnet } from '../../ipam/space/address-range.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrCovers, formatCidr } from '../../lib/core/ip.js';
-import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { parseSubnet } from '../../ipam/space/address-range.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, cidrCovers, formatCidr } from '../../lib/core/ip.ts';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
 
 export interface AddressPool {
   /** The network's subnet, which determines the prefix length of every address in the pool. */

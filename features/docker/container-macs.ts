@@ -1,9 +1,9 @@
 /** Derives containers' MAC addresses, by which the firewall recognises their networks. */
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import type { Cidr, Ip } from '../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
-import { toIpv4 } from '../../lib/core/numeric-ipv4.js';
-import type { NetworkKind } from './network-entry.js';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import type { Cidr, Ip } from '../../lib/core/ip.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
+import { toIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { NetworkKind } from './network-entry.ts';
 
 /** The first two bytes of derived MAC addresses. 0x0e means locally administered and unicast. */
 const MAC_PREFIXES = { open: 0x0e77, automatic: 0x0e78, explicit: 0x0e79 };

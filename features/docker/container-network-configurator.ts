@@ -5,19 +5,19 @@
  */
 
 import { basename } from 'node:path/posix';
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
-import { parseHostName } from '../../lib/core/domain-name.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import { parseOrNull } from '../../lib/core/untrusted-text.js';
-import { type DockerContext, isOpen } from './context.js';
-import type { DockerEndpointConfig, DockerNetwork } from './engine-client.js';
-import { toPublishedPorts } from './ipv6/published-ports.js';
-import { type DockerLease, formatLeasedCidrs } from './leases.js';
-import type { ResolverManager } from './resolver/resolver-manager.js';
-import type { EndpointDnsSettings, LeaseOwnerContainer } from './state.js';
-import { getEndpointHostVethName } from './veth-manager.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.ts';
+import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.ts';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
+import { parseHostName } from '../../lib/core/domain-name.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import { type DockerContext, isOpen } from './context.ts';
+import type { DockerEndpointConfig, DockerNetwork } from './engine-client.ts';
+import { toPublishedPorts } from './ipv6/published-ports.ts';
+import { type DockerLease, formatLeasedCidrs } from './leases.ts';
+import type { ResolverManager } from './resolver/resolver-manager.ts';
+import type { EndpointDnsSettings, LeaseOwnerContainer } from './state.ts';
+import { getEndpointHostVethName } from './veth-manager.ts';
 
 export class ContainerNetworkConfigurator {
   readonly #context: DockerContext;

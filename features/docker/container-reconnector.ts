@@ -5,10 +5,10 @@
  * Docker would never retry them.
  */
 
-import { errorText } from '../../lib/core/errors.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { DockerContext } from './context.js';
-import type { PendingContainerReconnect } from './state.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { DockerContext } from './context.ts';
+import type { PendingContainerReconnect } from './state.ts';
 
 /**
  * How long a container that is still connected is watched. An engine carries out a request even

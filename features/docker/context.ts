@@ -1,16 +1,16 @@
 /** Extends the router's context with the state that all parts of the Docker plugin share. */
 
-import { formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.js';
-import type { AddressService } from '../../workloads/addresses/address-service.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { WorkloadStoreSectionAccessor } from '../../workloads/registry/workload-store.js';
-import { DockerEngineClient } from './engine-client.js';
-import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.js';
-import type { NetworkKind } from './network-entry.js';
-import { DockerNetworkManager } from './network-manager.js';
-import type { DockerConfig } from './options.js';
-import { type DockerState, dockerStateSection, type StoredLease } from './state.js';
-import { VethManager } from './veth-manager.js';
+import { formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.ts';
+import type { AddressService } from '../../workloads/addresses/address-service.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { WorkloadStoreSectionAccessor } from '../../workloads/registry/workload-store.ts';
+import { DockerEngineClient } from './engine-client.ts';
+import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.ts';
+import type { NetworkKind } from './network-entry.ts';
+import { DockerNetworkManager } from './network-manager.ts';
+import type { DockerConfig } from './options.ts';
+import { type DockerState, dockerStateSection, type StoredLease } from './state.ts';
+import { VethManager } from './veth-manager.ts';
 
 export interface DockerContext extends FeatureContext<DockerConfig> {
   /** The Docker section of `workloads.json`. */

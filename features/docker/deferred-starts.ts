@@ -9,17 +9,17 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import { sh } from '../../lib/core/shell.js';
-import { type DockerContext, isWatched } from './context.js';
-import type { DockerEngineClient, ListedContainer } from './engine-client.js';
-import { type DockerLease, getOwnerKey } from './leases.js';
-import { DOCKER_START_FAILED } from './problems.js';
-import type { FailedStart, LeaseOwnerContainer } from './state.js';
+import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { type DockerContext, isWatched } from './context.ts';
+import type { DockerEngineClient, ListedContainer } from './engine-client.ts';
+import { type DockerLease, getOwnerKey } from './leases.ts';
+import { DOCKER_START_FAILED } from './problems.ts';
+import type { FailedStart, LeaseOwnerContainer } from './state.ts';
 
 const DEFERRED = 'Weave Net will start this container shortly, so that it keeps its address';
 /** The engine's error for a container that shares the network namespace of a stopped one. */

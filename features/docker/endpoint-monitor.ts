@@ -3,17 +3,17 @@
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`
  * or whose published ports cannot serve IPv6.
  */
-import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.js';
-import { type AttachedWorkload, isDefaultRoute } from '../../host/linux/link-state.js';
-import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.js';
-import type { DockerContext } from './context.js';
-import { type DockerLease, publishesOverIpv6 } from './leases.js';
-import { COMPOSE_ALIAS_LOST } from './problems.js';
-import { getEndpointHostVethName, isEndpointPort } from './veth-manager.js';
+import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.ts';
+import { type AttachedWorkload, isDefaultRoute } from '../../host/linux/link-state.ts';
+import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { FIREWALL_BLOCKS } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { WORKLOAD_SETTINGS_LOST } from '../../workloads/problems.ts';
+import type { DockerContext } from './context.ts';
+import { type DockerLease, publishesOverIpv6 } from './leases.ts';
+import { COMPOSE_ALIAS_LOST } from './problems.ts';
+import { getEndpointHostVethName, isEndpointPort } from './veth-manager.ts';
 
 export class EndpointMonitor {
   readonly #context: DockerContext;

@@ -6,23 +6,23 @@
 
 import { existsSync, statSync } from 'node:fs';
 import * as z from 'zod';
-import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
-import { parseComposeFiles, parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { DOCKER_GATEWAY_BRIDGE, hasWeaveIpv6, planGateway } from '../../lib/core/docker-gateway.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
-import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.js';
+import type { HeldNetwork } from '../../lib/api/placement-endpoints.ts';
+import { parseComposeFiles, parseComposeReplica } from '../../lib/core/compose-labels.ts';
+import { DOCKER_GATEWAY_BRIDGE, hasWeaveIpv6, planGateway } from '../../lib/core/docker-gateway.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import { parseJsonOrNull } from '../../lib/core/untrusted-text.ts';
+import { sendContainerEngineRequest } from '../../workloads/registry/container-engine-api.ts';
 import {
   containerList,
   findListedName,
   hasComposeProof,
   inspectContainer,
   readOwnLabels,
-} from '../../workloads/registry/container-inspector.js';
-import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.js';
-import { type LeaseOwnerContainer, type RestartPolicy, restartPolicySchema } from './state.js';
+} from '../../workloads/registry/container-inspector.ts';
+import { isContainerEngineAvailable } from '../../workloads/registry/engine-availability.ts';
+import { type LeaseOwnerContainer, type RestartPolicy, restartPolicySchema } from './state.ts';
 
 /** How long an engine must leave a ping unanswered to count as silent. */
 const SILENCE_MS = 2000;

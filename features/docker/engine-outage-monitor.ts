@@ -3,11 +3,11 @@
  * or lack their firewall rules.
  */
 
-import { HOST_PORTS_LOST } from '../../host/problems.js';
-import { FIREWALL_BLOCKS } from '../../lib/core/problems.js';
-import { type DockerContext, isWatched } from './context.js';
-import { publishesOverIpv6 } from './leases.js';
-import { DOCKER_ENGINE_UNREACHABLE } from './problems.js';
+import { HOST_PORTS_LOST } from '../../host/problems.ts';
+import { FIREWALL_BLOCKS } from '../../lib/core/problems.ts';
+import { type DockerContext, isWatched } from './context.ts';
+import { publishesOverIpv6 } from './leases.ts';
+import { DOCKER_ENGINE_UNREACHABLE } from './problems.ts';
 
 /** How long an engine may be unreachable without a warning. This allows for a normal restart. */
 const GRACE_MS = 60_000;

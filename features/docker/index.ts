@@ -3,21 +3,21 @@
  * container engine doesn't spend memory on it.
  */
 
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
-import type { SharedConfig } from '../../lib/api/router-context.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
-import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { DockerService } from './docker-service.js';
-import type { DockerConfig } from './options.js';
-import type { Linger } from './resolver/resolver-manager.js';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts';
+import type { SharedConfig } from '../../lib/api/router-context.ts';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.ts';
+import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { DockerService } from './docker-service.ts';
+import type { DockerConfig } from './options.ts';
+import type { Linger } from './resolver/resolver-manager.ts';
 
 /**
  * Imports the Docker service module ahead of time. This shortens the downtime during an upgrade,
  * because the module is loaded while the old router is still running.
  */
 export async function preloadDockerModules({ engineSockets }: SharedConfig): Promise<void> {
-  if (engineSockets.length > 0) await import('./docker-service.js');
+  if (engineSockets.length > 0) await import('./docker-service.ts');
 }
 
 /**
@@ -32,7 +32,7 @@ export async function startDocker(
   if (context.config.engineSockets.length === 0) return null;
   // Such a router could not attach any container.
   if (isUnprivilegedRelay()) return null;
-  const { DockerService } = await import('./docker-service.js');
+  const { DockerService } = await import('./docker-service.ts');
   return new DockerService(context, linger);
 }
 
@@ -41,8 +41,8 @@ export async function startDocker(
  * Returns an error message for each failure.
  */
 export async function removeDockerLeftovers(dbPrefixes: readonly string[]): Promise<string[]> {
-  const { restoreSavedPolicies } = await import('./placements/restart-policies.js');
-  const { removeNetworks } = await import('./remove-networks.js');
+  const { restoreSavedPolicies } = await import('./placements/restart-policies.ts');
+  const { removeNetworks } = await import('./remove-networks.ts');
   return [
     ...(await Promise.all(dbPrefixes.map(restoreSavedPolicies))).flat(),
     ...(await removeNetworks(DEFAULT_CONTAINER_ENGINE_SOCKETS, DOCKER_PLUGIN_SOCKET_PATHS.mesh)),

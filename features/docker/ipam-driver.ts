@@ -8,8 +8,8 @@
  * Source: spec/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/ipam.md.
  */
 
-import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
-import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.ts';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -17,10 +17,10 @@ import {
   type Ip,
   isIpv6,
   parseIp,
-} from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { AddressService } from '../../workloads/addresses/address-service.js';
+} from '../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { AddressService } from '../../workloads/addresses/address-service.ts';
 import {
   type AddressPool,
   createAddressPool,
@@ -29,15 +29,15 @@ import {
   formatAutomaticPoolId,
   formatPoolId,
   parsePoolId,
-} from './address-pool.js';
-import type { DockerContext } from './context.js';
-import { type DeferredStarts, matchReservations } from './deferred-starts.js';
-import { chooseIpv6Address, createIpv6Pool, isIpv6PoolId } from './ipv6/ipv6-pools.js';
-import { type DockerLease, formatLeasedCidrs, getAllocatedAddress } from './leases.js';
-import { createBridgeDriverError, createNeedsSubnetError } from './network-advice.js';
-import { addStandIns, toAllocatedAddress } from './networks/automatic-subnets.js';
-import type { NetworkCoordinator } from './networks/network-coordinator.js';
-import type { PlacementGuard } from './placements/placement-guard.js';
+} from './address-pool.ts';
+import type { DockerContext } from './context.ts';
+import { type DeferredStarts, matchReservations } from './deferred-starts.ts';
+import { chooseIpv6Address, createIpv6Pool, isIpv6PoolId } from './ipv6/ipv6-pools.ts';
+import { type DockerLease, formatLeasedCidrs, getAllocatedAddress } from './leases.ts';
+import { createBridgeDriverError, createNeedsSubnetError } from './network-advice.ts';
+import { addStandIns, toAllocatedAddress } from './networks/automatic-subnets.ts';
+import type { NetworkCoordinator } from './networks/network-coordinator.ts';
+import type { PlacementGuard } from './placements/placement-guard.ts';
 
 /**
  * The allocator needs an owner ID for each address, but Docker's requests don't identify the

@@ -10,10 +10,10 @@
  *            └────────────────> drop     released before its container was identified
  */
 
-import type { Clock } from '../../lib/core/clock.js';
-import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.js';
-import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.js';
-import { isForIpv6 } from './state.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.ts';
+import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.ts';
+import { isForIpv6 } from './state.ts';
 
 /**
  * Maximum time that an engine is expected to take between requesting an address and configuring it

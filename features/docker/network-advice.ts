@@ -1,7 +1,7 @@
 /** Errors for Docker networks that cannot work across hosts. Each says what to write instead. */
-import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
+import { RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.ts';
 
 const DRIVERS = [
   'In a Compose file, give the network these lines:',

@@ -1,10 +1,10 @@
 /** Finds the networks whose name and subnet do not match one to one across hosts. */
-import { cidrsOverlap, formatCidr, isIpv6 } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import type { SubnetClaim } from './network-directory.js';
-import { DOCKER_NETWORK_CONFLICT } from './problems.js';
+import { cidrsOverlap, formatCidr, isIpv6 } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { SubnetClaim } from './network-directory.ts';
+import { DOCKER_NETWORK_CONFLICT } from './problems.ts';
 
 /** A network whose name and subnet do not match one to one across hosts. */
 interface NetworkConflict {

@@ -3,10 +3,10 @@
  * are persistent, so a dead host's subnets stay reserved until that host is removed.
  */
 
-import type { DockerNetworkReport } from '../../lib/api/status-report.js';
-import { equalBytes } from '../../lib/core/bytes.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.js';
+import type { DockerNetworkReport } from '../../lib/api/status-report.ts';
+import { equalBytes } from '../../lib/core/bytes.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.ts';
 import {
   type Cidr,
   cidrsOverlap,
@@ -14,11 +14,11 @@ import {
   type Ip,
   isIpv6,
   networkOf,
-} from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { RecordStore } from '../../mesh/records/record-store.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import { getMacRange } from './container-macs.js';
+} from '../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { RecordStore } from '../../mesh/records/record-store.ts';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
+import { getMacRange } from './container-macs.ts';
 import {
   decodeIpv6Record,
   decodeNetworkRecord,
@@ -30,7 +30,7 @@ import {
   type NetworkEntry,
   type NetworkKind,
   withoutNames,
-} from './network-entry.js';
+} from './network-entry.ts';
 
 interface ListedNetworkEntry extends NetworkEntry {
   readonly origin: PeerName;

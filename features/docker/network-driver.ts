@@ -8,28 +8,28 @@
  * Source: spec/weave-net-2/docker.md 1 "Routes"; libnetwork, docs/remote.md.
  */
 
-import { RequestError } from '../../lib/core/errors.js';
-import { cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.js';
-import { deriveMac } from './container-macs.js';
-import { type DockerContext, getNetworkKind, isOpen } from './context.js';
-import type { HostPort } from './engine-client.js';
-import type { IpamDriver } from './ipam-driver.js';
-import { DualStackGateway } from './ipv6/dual-stack-gateway.js';
-import { assertUsablePools } from './ipv6/ipv6-pools.js';
-import { toPublishedPorts } from './ipv6/published-ports.js';
-import type { DockerLease } from './leases.js';
+import { RequestError } from '../../lib/core/errors.ts';
+import { cidrsOverlap, networkOf, parseCidr } from '../../lib/core/ip.ts';
+import { deriveMac } from './container-macs.ts';
+import { type DockerContext, getNetworkKind, isOpen } from './context.ts';
+import type { HostPort } from './engine-client.ts';
+import type { IpamDriver } from './ipam-driver.ts';
+import { DualStackGateway } from './ipv6/dual-stack-gateway.ts';
+import { assertUsablePools } from './ipv6/ipv6-pools.ts';
+import { toPublishedPorts } from './ipv6/published-ports.ts';
+import type { DockerLease } from './leases.ts';
 import {
   createDockerIpamError,
   createNeedsSubnetError,
   createOpenInternalError,
   createOverlapError,
-} from './network-advice.js';
-import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.js';
-import type { NetworkCoordinator } from './networks/network-coordinator.js';
-import type { PortBinder } from './networks/port-binder.js';
-import type { PlacementGuard } from './placements/placement-guard.js';
-import type { DockerEndpoint } from './state.js';
-import { getContainerVethName } from './veth-manager.js';
+} from './network-advice.ts';
+import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-manager.ts';
+import type { NetworkCoordinator } from './networks/network-coordinator.ts';
+import type { PortBinder } from './networks/port-binder.ts';
+import type { PlacementGuard } from './placements/placement-guard.ts';
+import type { DockerEndpoint } from './state.ts';
+import { getContainerVethName } from './veth-manager.ts';
 
 interface DockerPool {
   readonly AddressSpace: string;

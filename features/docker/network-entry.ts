@@ -17,12 +17,12 @@ import {
   concatBytes,
   decodeUtf8,
   encodeUtf8,
-} from '../../lib/core/bytes.js';
-import { isIpv6UnicastSubnet } from '../../lib/core/docker-ipv6-subnets.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { type Cidr, type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.js';
-import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.js';
+} from '../../lib/core/bytes.ts';
+import { isIpv6UnicastSubnet } from '../../lib/core/docker-ipv6-subnets.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { type Cidr, type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { MAX_RECORD_CONTENT_BYTES } from '../../mesh/records/signed-record.ts';
 
 const NETWORK_KINDS = ['open', 'explicit', 'automatic'] as const;
 const MAX_TEXT_CHARS = 255;

@@ -4,18 +4,18 @@
  */
 import { basename } from 'node:path/posix';
 import { setTimeout as delay } from 'node:timers/promises';
-import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.js';
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
-import type { HeldNetwork } from '../../lib/api/placement-endpoints.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { formatCidr, parseCidr } from '../../lib/core/ip.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { findTokenInGateway } from './address-pool.js';
-import type { DockerEngineClient, DockerNetwork } from './engine-client.js';
-import { toPublishedName } from './network-entry.js';
-import type { DockerConfig } from './options.js';
-import type { DockerNetworkSettings } from './state.js';
+import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.ts';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts';
+import type { HeldNetwork } from '../../lib/api/placement-endpoints.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { formatCidr, parseCidr } from '../../lib/core/ip.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { findTokenInGateway } from './address-pool.ts';
+import type { DockerEngineClient, DockerNetwork } from './engine-client.ts';
+import { toPublishedName } from './network-entry.ts';
+import type { DockerConfig } from './options.ts';
+import type { DockerNetworkSettings } from './state.ts';
 
 export const MULTICAST_OPTION = 'works.weave.multicast';
 /**

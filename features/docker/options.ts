@@ -1,16 +1,16 @@
 /** Defines the command-line options of the Docker plugin, and builds its configuration. */
 
-import { isValidInterfaceName } from '../../host/linux/interface-names.js';
-import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.js';
-import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.js';
-import { isSocketPath } from '../../lib/core/listen-address.js';
+import { isValidInterfaceName } from '../../host/linux/interface-names.ts';
+import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts';
+import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.ts';
+import { isSocketPath } from '../../lib/core/listen-address.ts';
 import {
   commaSeparatedListSchema,
   flagOption,
   type ParsedOptions,
   socketPathSchema,
   valueOption,
-} from '../../lib/core/option-spec.js';
+} from '../../lib/core/option-spec.ts';
 
 const engineSockets = commaSeparatedListSchema(
   'Unix sockets like unix:///var/run/docker.sock',

@@ -5,17 +5,17 @@
  */
 
 import * as z from 'zod';
-import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
-import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { MAX_BODY_BYTES } from '../../lib/api/transport.ts';
+import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.ts';
 import {
   createRequestListener,
   type HttpRoute,
   sendResponse,
-} from '../../lib/core/http/io/http-routes.js';
-import type { RequestListener } from '../../lib/core/io/http-listener.js';
-import type { DockerContext } from './context.js';
-import type { IpamDriver } from './ipam-driver.js';
-import type { NetworkDriver } from './network-driver.js';
+} from '../../lib/core/http/io/http-routes.ts';
+import type { RequestListener } from '../../lib/core/io/http-listener.ts';
+import type { DockerContext } from './context.ts';
+import type { IpamDriver } from './ipam-driver.ts';
+import type { NetworkDriver } from './network-driver.ts';
 
 /**
  * The network driver's scope. `local` means that the Weave Net routers coordinate networks across

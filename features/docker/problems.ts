@@ -1,5 +1,5 @@
 /** The kinds of problems of Docker engines and their containers. */
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const COMPOSE_ALIAS_LOST = defineFault('compose-alias-lost', {
   meaning: "A container was reconnected to its project's network without its service's name.",

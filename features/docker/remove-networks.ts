@@ -4,10 +4,10 @@
  * listener therefore acknowledges those calls. The reset removes all interfaces and leases anyway.
  */
 import { basename } from 'node:path';
-import { errorText } from '../../lib/core/errors.js';
-import { listen, type RequestListener } from '../../lib/core/io/http-listener.js';
-import { DockerEngineClient } from './engine-client.js';
-import { ADDRESS_SPACES } from './plugin-request-handler.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { listen, type RequestListener } from '../../lib/core/io/http-listener.ts';
+import { DockerEngineClient } from './engine-client.ts';
+import { ADDRESS_SPACES } from './plugin-request-handler.ts';
 
 /** The responses to the calls that activate the plugin or delete a network. */
 const RESPONSES: Readonly<Record<string, object>> = {

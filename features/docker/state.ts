@@ -1,10 +1,10 @@
 /** Defines the Docker section of `workloads.json`. */
 import * as z from 'zod';
-import { parseIp } from '../../lib/core/ip.js';
+import { parseIp } from '../../lib/core/ip.ts';
 import {
   storedReplicaSchema,
   type WorkloadStoreSectionSpec,
-} from '../../workloads/registry/workload-store.js';
+} from '../../workloads/registry/workload-store.ts';
 
 /** The part of a container's settings on one network that decides names. All are in lower case. */
 const dns = z.object({

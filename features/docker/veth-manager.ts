@@ -3,15 +3,15 @@
  * into the container.
  */
 
-import { buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
-import { DOCKER_VETH_NAME_PREFIXES } from '../../host/linux/interface-names.js';
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import { type Cidr, formatCidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
-import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import { parseMac } from '../../lib/core/mac.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { MULTICAST_ROUTE } from '../../workloads/registry/workload-connector.js';
+import { buildNeighbourSysctls } from '../../host/bridge/sysctls.ts';
+import { DOCKER_VETH_NAME_PREFIXES } from '../../host/linux/interface-names.ts';
+import type { AttachedWorkload } from '../../host/linux/link-state.ts';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { type Cidr, formatCidr, isIpv6, parseCidr } from '../../lib/core/ip.ts';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { MULTICAST_ROUTE } from '../../workloads/registry/workload-connector.ts';
 
 /** The number of characters of an endpoint ID that are used in an interface name. */
 const ID_CHARS = 8;

@@ -1,8 +1,8 @@
 /** The context of LAN routes and exit nodes, and the helpers that both use. */
-import type { MeshContext } from '../../host/context.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
-import type { GatewayState } from './state.js';
+import type { MeshContext } from '../../host/context.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
+import type { GatewayState } from './state.ts';
 
 export type GatewayContext = MeshContext<unknown, GatewayState>;
 

@@ -5,15 +5,15 @@ import {
   ExitNodeEndpoints,
   LanRouteEndpoints,
   ROUTE_CHECK_ENDPOINT,
-} from '../../lib/api/allow-and-route-endpoints.js';
+} from '../../lib/api/allow-and-route-endpoints.ts';
 import {
   createGetRoute,
   createPostRoute,
   type Route,
-} from '../../lib/core/http/io/route-helpers.js';
-import type { ExitNodeService } from './exit-node/exit-service.js';
-import type { LanRouteService, PingRules } from './lan/route-service.js';
-import { siteSchema } from './route-record.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import type { ExitNodeService } from './exit-node/exit-service.ts';
+import type { LanRouteService, PingRules } from './lan/route-service.ts';
+import { siteSchema } from './route-record.ts';
 
 const routeRequest = z.strictObject({
   network: z.string().max(300),

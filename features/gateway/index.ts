@@ -1,10 +1,10 @@
 /** The entry point of `weave route`: routes to LANs behind other hosts, and exit nodes. */
-import type { GatewayContext } from './context.js';
-import { ExitNodeService } from './exit-node/exit-service.js';
-import { OfferEventTracker } from './lan/offer-event-tracker.js';
-import { LanRouteService } from './lan/route-service.js';
+import type { GatewayContext } from './context.ts';
+import { ExitNodeService } from './exit-node/exit-service.ts';
+import { OfferEventTracker } from './lan/offer-event-tracker.ts';
+import { LanRouteService } from './lan/route-service.ts';
 
-export { createGatewayRoutes } from './http-routes.js';
+export { createGatewayRoutes } from './http-routes.ts';
 
 /**
  * Restores the saved routes and the chosen exit node. Call this before the mesh starts, so that no

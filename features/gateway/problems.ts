@@ -1,5 +1,5 @@
 /** The kinds of problems of LAN routes and exit nodes. */
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const EXIT_NODE_BLOCKED = defineFault('exit-node-blocked', {
   meaning: 'Internet traffic is blocked, because the chosen exit node cannot be used.',

@@ -1,9 +1,9 @@
 /** The records in which a host offers LAN routes and an exit node. See spec/protocol.md. */
 
 import * as z from 'zod';
-import { decodeUtf8 } from '../../lib/core/bytes.js';
-import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.js';
-import { DecodeError, RequestError } from '../../lib/core/errors.js';
+import { decodeUtf8 } from '../../lib/core/bytes.ts';
+import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.ts';
+import { DecodeError, RequestError } from '../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrsOverlap,
@@ -15,12 +15,12 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-} from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+} from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   createValidatorFromParser,
   truncateForErrorMessage,
-} from '../../lib/core/untrusted-text.js';
+} from '../../lib/core/untrusted-text.ts';
 
 /** Maximum number of networks that one gateway may advertise. */
 export const MAX_OFFERS = 32;

@@ -1,9 +1,9 @@
 /** The keys of LAN routes and exit nodes in `state.json`. */
 import * as z from 'zod';
-import { parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
-import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
-import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.js';
+import { parsePeerName } from '../../lib/core/peer-name.ts';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.ts';
+import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.ts';
+import { advertisementSchema, networkSchema, savedOfferSchema } from './route-record.ts';
 
 const choiceSchema = z.object({
   peer: z.string().refine(createValidatorFromParser(parsePeerName)),

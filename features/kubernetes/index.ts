@@ -3,12 +3,12 @@
  * outside a cluster doesn't spend memory on it.
  */
 
-import type { BaseContext } from '../../lib/api/router-context.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { ResourceWatcher, WatchedResource } from './client/resource-watcher.js';
-import type { KubernetesNode } from './node/kubernetes-node.js';
-import type { NodeDeps } from './node/prepare-node.js';
-import type { Environment, NodeConfig } from './options.js';
+import type { BaseContext } from '../../lib/api/router-context.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { ResourceWatcher, WatchedResource } from './client/resource-watcher.ts';
+import type { KubernetesNode } from './node/kubernetes-node.ts';
+import type { NodeDeps } from './node/prepare-node.ts';
+import type { Environment, NodeConfig } from './options.ts';
 
 export type { KubernetesNode };
 
@@ -22,7 +22,7 @@ export async function prepareKubernetes(
   deps: NodeDeps,
 ): Promise<KubernetesNode | null> {
   if (config.kubernetes === null) return null;
-  const { prepareNode } = await import('./node/prepare-node.js');
+  const { prepareNode } = await import('./node/prepare-node.ts');
   return await prepareNode(config, config.kubernetes, deps);
 }
 
@@ -41,8 +41,8 @@ export async function watchCluster(
 ): Promise<ResourceWatcher | null> {
   const kinds = [...(kubernetes?.watchedResources ?? []), ...otherKinds];
   if (kinds.length === 0) return null;
-  const { ResourceWatcher } = await import('./client/resource-watcher.js');
-  const { KubernetesClient } = await import('./client/client.js');
+  const { ResourceWatcher } = await import('./client/resource-watcher.ts');
+  const { KubernetesClient } = await import('./client/client.ts');
   const client = kubernetes?.client ?? new KubernetesClient(processEnv);
   const watcher = new ResourceWatcher(client, kinds, env);
   watcher.start();
@@ -57,7 +57,7 @@ export async function watchCluster(
 export async function listPodNamesBySandboxId(
   procPath: string,
 ): Promise<ReadonlyMap<string, string>> {
-  const { findContainerRuntime } = await import('./runtime/cri-client.js');
+  const { findContainerRuntime } = await import('./runtime/cri-client.ts');
   const sandboxes = (await findContainerRuntime(procPath)?.cri.sandboxes()) ?? [];
   return new Map(sandboxes.map(({ id, namespace, name }) => [id, `${namespace}/${name}`]));
 }
@@ -71,7 +71,7 @@ export async function uninstallNode(
   processEnv: Environment,
   log: Logger,
 ): Promise<void> {
-  const { createNodeFileManager } = await import('./node/node-file-manager.js');
+  const { createNodeFileManager } = await import('./node/node-file-manager.ts');
   const host = await createNodeFileManager(config, processEnv, log);
   await host.remove();
 }

@@ -5,16 +5,16 @@
  * Source: spec/weave-net-2/kubernetes.md 4, 5.
  */
 
-import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import { ConfigError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr, networkOf } from '../../lib/core/ip.js';
+import { parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
+import { ConfigError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr, networkOf } from '../../lib/core/ip.ts';
 import {
   flagOption,
   type OptionValuesAndPeers,
   type OptionValueWithSource,
-} from '../../lib/core/option-spec.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
-import type { IpamConfig } from '../../workloads/addresses/options.js';
+} from '../../lib/core/option-spec.ts';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.ts';
+import type { IpamConfig } from '../../workloads/addresses/options.ts';
 
 export const kubernetesOptions = {
   kubernetes: flagOption('run as a Kubernetes node, configured by environment variables'),

@@ -1,5 +1,5 @@
 /** The kinds of problems of a Kubernetes node. */
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const WATCH_FAILED = defineWarning('watch-failed', {
   meaning: 'A watch on the API server is failing, so policies, peers or names may be out of date.',

@@ -1,11 +1,11 @@
 /** The router's context, as the membership services see it. */
 
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { MembershipStore } from './membership-store.js';
-import type { StoredMembershipState } from './state.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { MembershipStore } from './membership-store.ts';
+import type { StoredMembershipState } from './state.ts';
 
 export type MembershipContext = FeatureContext<
   { readonly name: PeerName | null },

@@ -3,13 +3,13 @@
  * This is the runner of `ExpiryTracker`. It does nothing on a worker.
  */
 
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
-import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
-import type { MemberContext } from './context.js';
-import { ExpiryTracker, type ObservedMember } from './expiry-tracker.js';
-import { FLEET_ABSENT, HOST_ISOLATED } from './problems.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
+import type { AuthenticatedHost } from '../../mesh/members/membership-types.ts';
+import type { MemberContext } from './context.ts';
+import { ExpiryTracker, type ObservedMember } from './expiry-tracker.ts';
+import { FLEET_ABSENT, HOST_ISOLATED } from './problems.ts';
 
 const MAX_NAMED = 3;
 

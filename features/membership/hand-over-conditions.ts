@@ -1,8 +1,8 @@
 /** Decides whether a network can be handed over without harm to any other host. */
-import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { hasMembers, type MemberContext, type MembershipContext } from './context.js';
-import { readMemberDirectory } from './member-directory.js';
+import { isGeneratedPassword } from '../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { hasMembers, type MemberContext, type MembershipContext } from './context.ts';
+import { readMemberDirectory } from './member-directory.ts';
 
 /**
  * Returns the reason why this admin cannot hand its network over, or null if it can.

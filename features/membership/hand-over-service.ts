@@ -5,18 +5,18 @@
  */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { HandOverReply, HandOverRequest } from '../../lib/api/join/join-endpoints.js';
-import { ByteReader, concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
-import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
-import { errorFields, RequestError } from '../../lib/core/errors.js';
-import { RateLimitedLog } from '../../lib/core/log.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { GossipSender } from '../../mesh/gossip-channel.js';
-import type { MemberSummary } from '../../mesh/members/membership-types.js';
-import { findOtherAdmin } from './hand-over-conditions.js';
-import type { MemberChangeContext } from './member-change-plan.js';
-import type { RemovalAndRotationService } from './removal-and-rotation-service.js';
+import type { HandOverReply, HandOverRequest } from '../../lib/api/join/join-endpoints.ts';
+import { ByteReader, concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import { errorFields, RequestError } from '../../lib/core/errors.ts';
+import { RateLimitedLog } from '../../lib/core/log.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { MemberSummary } from '../../mesh/members/membership-types.ts';
+import { findOtherAdmin } from './hand-over-conditions.ts';
+import type { MemberChangeContext } from './member-change-plan.ts';
+import type { RemovalAndRotationService } from './removal-and-rotation-service.ts';
 
 const Kind = { query: 0, ready: 1, released: 2 } as const;
 const NONCE_BYTES = 8;

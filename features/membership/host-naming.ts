@@ -1,19 +1,19 @@
 /** Decides which host names an admin certifies, and implements `weave rename`. */
 
-import { isHostAddressEntry } from '../../dns/host-name-guard.js';
-import { quoteNickname } from '../../lib/api/host-labels.js';
-import type { RenameHostReply, RenameHostRequest } from '../../lib/api/membership-endpoints.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
+import { quoteNickname } from '../../lib/api/host-labels.ts';
+import type { RenameHostReply, RenameHostRequest } from '../../lib/api/membership-endpoints.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.ts';
 import {
   isCertifiableHostName,
   nameSuffixOf,
   stripDnsDomain,
   toDnsLabel,
-} from '../../lib/core/domain-name.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { MemberContext } from './context.js';
-import { readMemberDirectory } from './member-directory.js';
+} from '../../lib/core/domain-name.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import type { MemberContext } from './context.ts';
+import { readMemberDirectory } from './member-directory.ts';
 
 /** The words that have a meaning of their own where commands expect a host. */
 const KEYWORDS: readonly string[] = ['any', 'nobody', 'none'];

@@ -10,28 +10,28 @@ import {
   MAX_JOIN_TOKEN_TTL_SECONDS,
   REMOVE_AFTER_SECONDS,
   REVOKE_JOIN_TOKEN_ENDPOINT,
-} from '../../lib/api/join/join-endpoints.js';
-import { TOKEN_ID_PATTERN } from '../../lib/api/join/token.js';
+} from '../../lib/api/join/join-endpoints.ts';
+import { TOKEN_ID_PATTERN } from '../../lib/api/join/token.ts';
 import {
   CHANGE_MEMBERS_ENDPOINT,
   RENAME_HOST_ENDPOINT,
   type RenameHostReply,
   type RenameHostRequest,
-} from '../../lib/api/membership-endpoints.js';
-import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
-import { parseGrantSubject } from '../../lib/core/grant.js';
+} from '../../lib/api/membership-endpoints.ts';
+import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.ts';
+import { parseGrantSubject } from '../../lib/core/grant.ts';
 import {
   createGetRoute,
   createPostRoute,
   type Route,
-} from '../../lib/core/http/io/route-helpers.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
-import { createValidatorFromParser } from '../../lib/core/untrusted-text.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { HandOverService } from './hand-over-service.js';
-import type { JoinService } from './join-service.js';
-import type { RejoinService } from './rejoin-service.js';
-import type { RemovalAndRotationService } from './removal-and-rotation-service.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { parsePeerName } from '../../lib/core/peer-name.ts';
+import { createValidatorFromParser } from '../../lib/core/untrusted-text.ts';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import type { HandOverService } from './hand-over-service.ts';
+import type { JoinService } from './join-service.ts';
+import type { RejoinService } from './rejoin-service.ts';
+import type { RemovalAndRotationService } from './removal-and-rotation-service.ts';
 
 const renameRequest = z.strictObject({
   peer: z.string().refine(createValidatorFromParser(parsePeerName), 'expected a peer name'),

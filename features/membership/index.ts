@@ -1,28 +1,28 @@
 /** Starts the services that admit, track, name and remove the members of the network. */
 
-import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
-import { hasMembers, type MembershipContext } from './context.js';
-import { ExpiryService, findLinkFault } from './expiry-service.js';
-import { HandOverService } from './hand-over-service.js';
-import { confirmOwnNameWhenSynced, renameHost } from './host-naming.js';
+import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.ts';
+import { hasMembers, type MembershipContext } from './context.ts';
+import { ExpiryService, findLinkFault } from './expiry-service.ts';
+import { HandOverService } from './hand-over-service.ts';
+import { confirmOwnNameWhenSynced, renameHost } from './host-naming.ts';
 import {
   createHandOverRoute,
   createJoinRoute,
   createJoinTokenRoutes,
   createMemberApiRoutes,
-} from './http-routes.js';
-import { JoinService } from './join-service.js';
-import type { MemberChangeContext } from './member-change-plan.js';
-import { buildMembersReport, readMemberDirectory } from './member-directory.js';
-import { MembershipMonitor } from './membership-monitor.js';
-import { type RejoiningRouter, RejoinService } from './rejoin-service.js';
-import { RemovalAndRotationService } from './removal-and-rotation-service.js';
-import { isUnderlayLinkUp } from './underlay-link.js';
+} from './http-routes.ts';
+import { JoinService } from './join-service.ts';
+import type { MemberChangeContext } from './member-change-plan.ts';
+import { buildMembersReport, readMemberDirectory } from './member-directory.ts';
+import { MembershipMonitor } from './membership-monitor.ts';
+import { type RejoiningRouter, RejoinService } from './rejoin-service.ts';
+import { RemovalAndRotationService } from './removal-and-rotation-service.ts';
+import { isUnderlayLinkUp } from './underlay-link.ts';
 
-export { createAuthority } from './member-directory.js';
-export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.js';
-export { type ConfiguredPassword, MembershipStore } from './membership-store.js';
-export { PASSWORD_OUTDATED } from './problems.js';
+export { createAuthority } from './member-directory.ts';
+export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.ts';
+export { type ConfiguredPassword, MembershipStore } from './membership-store.ts';
+export { PASSWORD_OUTDATED } from './problems.ts';
 
 const MEMBER_POLL_INTERVAL_MS = 1_000;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;

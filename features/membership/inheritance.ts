@@ -6,14 +6,14 @@
  * force to the new key, so neither a later entry nor a withdrawn one is inherited.
  */
 
-import { EVERY_SUBJECT } from '../../lib/core/grant.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { hostHolder, listNamedHolders, tokenHolder } from '../../mesh/members/grants.js';
-import type { AuthenticatedHost } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership, PolicyChange } from '../../mesh/members/network-membership.js';
-import type { PolicyEntry } from '../../mesh/members/trust-record.js';
-import { type CertifiedHostKey, formatPolicyKey } from '../../mesh/members/trust-store.js';
-import { formatPolicyText, type MemberDirectory } from './member-directory.js';
+import { EVERY_SUBJECT } from '../../lib/core/grant.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { hostHolder, listNamedHolders, tokenHolder } from '../../mesh/members/grants.ts';
+import type { AuthenticatedHost } from '../../mesh/members/membership-types.ts';
+import type { NetworkMembership, PolicyChange } from '../../mesh/members/network-membership.ts';
+import type { PolicyEntry } from '../../mesh/members/trust-record.ts';
+import { type CertifiedHostKey, formatPolicyKey } from '../../mesh/members/trust-store.ts';
+import { formatPolicyText, type MemberDirectory } from './member-directory.ts';
 
 type Entry = Pick<PolicyEntry, 'type' | 'text'>;
 

@@ -3,14 +3,14 @@
  * token, which may be behind NAT. The bytes are passed on unchanged, and the exchange is encrypted
  * and authenticated from end to end. Source: spec/protocol.md 12.1.
  */
-import { JOIN_GREETING, JoinRejectionCode } from '../../lib/api/join/exchange.js';
-import { ByteReader, concatBytes, decodeUtf8, encodeUtf8, toHex } from '../../lib/core/bytes.js';
-import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { GossipSender } from '../../mesh/gossip-channel.js';
-import type { JoinClientConnection, JoinClientHandler } from '../../mesh/io/mesh-runner.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import { JOIN_GREETING, JoinRejectionCode } from '../../lib/api/join/exchange.ts';
+import { ByteReader, concatBytes, decodeUtf8, encodeUtf8, toHex } from '../../lib/core/bytes.ts';
+import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { JoinClientConnection, JoinClientHandler } from '../../mesh/io/mesh-runner.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
 
 /** The forwarder sends `open` and `request`, and the issuer sends `reply` and `close`. */
 const Kind = { open: 0, request: 1, reply: 2, close: 3 } as const;

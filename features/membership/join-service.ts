@@ -5,7 +5,7 @@
  */
 
 import * as z from 'zod';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
 import {
   computeNetworkTag,
   JOIN_GREETING,
@@ -17,41 +17,41 @@ import {
   readIssuerId,
   runJoinResponder,
   SUCCESSOR_KEY_LABEL,
-} from '../../lib/api/join/exchange.js';
+} from '../../lib/api/join/exchange.ts';
 import type {
   JoinTokenReply,
   JoinTokenState,
   ListedJoinToken,
   NetworkWideOptions,
   RevokeJoinTokenReply,
-} from '../../lib/api/join/join-endpoints.js';
-import { formatJoinToken } from '../../lib/api/join/token.js';
-import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
-import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.js';
-import { isGeneratedPassword } from '../../lib/core/crypto/network-password.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
-import { RateLimitedLog } from '../../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
+} from '../../lib/api/join/join-endpoints.ts';
+import { formatJoinToken } from '../../lib/api/join/token.ts';
+import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import { isGeneratedPassword } from '../../lib/core/crypto/network-password.ts';
+import { toDnsLabel } from '../../lib/core/domain-name.ts';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
+import { DurableFile } from '../../lib/core/io/durable-file.ts';
+import { RateLimitedLog } from '../../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type {
   JoinClientConnection,
   JoinClientHandler,
   JoinProtocol,
-} from '../../mesh/io/mesh-runner.js';
-import { tokenHolder } from '../../mesh/members/grants.js';
+} from '../../mesh/io/mesh-runner.ts';
+import { tokenHolder } from '../../mesh/members/grants.ts';
 import type {
   JoinGrant,
   ReturningHost,
   UsedJoinToken,
-} from '../../mesh/members/membership-types.js';
-import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.js';
-import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.js';
-import { hasMembers, type MemberContext, type MembershipContext } from './context.js';
-import { findHandOverObstacle } from './hand-over-conditions.js';
-import { isNameWithheld } from './host-naming.js';
-import { planInheritance, previewInheritance } from './inheritance.js';
-import { JoinForwarder } from './join-forwarder.js';
+} from '../../mesh/members/membership-types.ts';
+import { computeHostKeyId, decodeTrustRecord } from '../../mesh/members/trust-record.ts';
+import { AcceptRateLimiter } from '../../mesh/peer/accept-rate-limiter.ts';
+import { hasMembers, type MemberContext, type MembershipContext } from './context.ts';
+import { findHandOverObstacle } from './hand-over-conditions.ts';
+import { isNameWithheld } from './host-naming.ts';
+import { planInheritance, previewInheritance } from './inheritance.ts';
+import { JoinForwarder } from './join-forwarder.ts';
 import {
   getListedState,
   getReturnState,
@@ -62,9 +62,9 @@ import {
   type JoinTokenLimits,
   JoinTokenRegistry,
   letsHostsReturn,
-} from './join-token-registry.js';
-import { readMemberDirectory } from './member-directory.js';
-import { loadOrCreateHostKey } from './membership-store.js';
+} from './join-token-registry.ts';
+import { readMemberDirectory } from './member-directory.ts';
+import { loadOrCreateHostKey } from './membership-store.ts';
 
 /**
  * The time limit for a client to complete the join protocol. Because new attempts are also

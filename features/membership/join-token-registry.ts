@@ -1,11 +1,11 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
 import * as z from 'zod';
-import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.js';
-import { deriveTokenId, type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.js';
-import { toHex } from '../../lib/core/bytes.js';
-import { RequestError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
+import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.ts';
+import { deriveTokenId, type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.ts';
+import { toHex } from '../../lib/core/bytes.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
 
 /**
  * Maximum number of stored tokens. Invalid tokens are kept until their space is needed, so that

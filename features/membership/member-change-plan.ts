@@ -4,29 +4,29 @@
  * plans both the preview that the user sees and the actual change, so that the two are consistent.
  */
 
-import { describeRingLeftovers } from '../../ipam/removal/ring-forgery-check.js';
-import type { ListedJoinToken } from '../../lib/api/join/join-endpoints.js';
+import { describeRingLeftovers } from '../../ipam/removal/ring-forgery-check.ts';
+import type { ListedJoinToken } from '../../lib/api/join/join-endpoints.ts';
 import type {
   ListedEntry,
   ListedHost,
   MembersChangeSummary,
   RevokedJoinToken,
-} from '../../lib/api/membership-endpoints.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { sh } from '../../lib/core/shell.js';
-import { isConfirmedName } from '../../mesh/members/certified-host-names.js';
-import { formatFullGrantKey, listHolders, listNamedHolders } from '../../mesh/members/grants.js';
-import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
-import { formatCertificateKey } from '../../mesh/members/network-membership.js';
-import { formatPolicyKey } from '../../mesh/members/trust-store.js';
-import type { MemberContext } from './context.js';
-import type { JoinService } from './join-service.js';
+} from '../../lib/api/membership-endpoints.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { isConfirmedName } from '../../mesh/members/certified-host-names.ts';
+import { formatFullGrantKey, listHolders, listNamedHolders } from '../../mesh/members/grants.ts';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.ts';
+import { formatCertificateKey } from '../../mesh/members/network-membership.ts';
+import { formatPolicyKey } from '../../mesh/members/trust-store.ts';
+import type { MemberContext } from './context.ts';
+import type { JoinService } from './join-service.ts';
 import {
   fingerprintOf,
   formatPolicyText,
   type MemberDirectory,
   readMemberDirectory,
-} from './member-directory.js';
+} from './member-directory.ts';
 
 /**
  * The hosts, access rules and route approvals that remain valid after a password rotation. The keys

@@ -2,17 +2,17 @@
  * Builds a list of the known hosts and their display names from the trust store and the mesh
  * topology. The list is used in the status report, in events and in command output.
  */
-import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.js';
-import type { MembershipReport } from '../../lib/api/status-report.js';
-import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { escapeUnprintable, joinLabels, toSafeWord } from '../../lib/core/untrusted-text.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { PolicyEntry } from '../../mesh/members/trust-record.js';
-import type { MemberContext, MembershipContext } from './context.js';
+import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.ts';
+import type { MembershipReport } from '../../lib/api/status-report.ts';
+import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { escapeUnprintable, joinLabels, toSafeWord } from '../../lib/core/untrusted-text.ts';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { PolicyEntry } from '../../mesh/members/trust-record.ts';
+import type { MemberContext, MembershipContext } from './context.ts';
 
 /**
  * Matches the text of a route approval: a CIDR, the gateway's peer name and the gateway's key ID.

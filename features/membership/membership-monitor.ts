@@ -7,31 +7,31 @@
  * receives them.
  */
 
-import { createHostLabeler } from '../../lib/api/host-labels.js';
-import type { NetworkEvent } from '../../lib/api/network-overview.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { parseTargetHost } from '../../lib/core/peer-target-address.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
+import { createHostLabeler } from '../../lib/api/host-labels.ts';
+import type { NetworkEvent } from '../../lib/api/network-overview.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { parseTargetHost } from '../../lib/core/peer-target-address.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
 import {
   adviseMergingSides,
   explainLocalMemberStatus,
   explainNetworkRejection,
-} from '../../lib/health/connection-problems.js';
-import type { MemberSummary } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { MemberContext } from './context.js';
-import { formatPolicyText, type MemberDirectory, readMemberDirectory } from './member-directory.js';
+} from '../../lib/health/connection-problems.ts';
+import type { MemberSummary } from '../../mesh/members/membership-types.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MemberContext } from './context.ts';
+import { formatPolicyText, type MemberDirectory, readMemberDirectory } from './member-directory.ts';
 import {
   CERTIFICATE_UNSUPPORTED,
   MANY_MEMBERS,
   PASSWORD_FORKED,
   REMOVAL_INCOMPLETE,
-} from './problems.js';
+} from './problems.ts';
 
 /**
  * Maximum number of membership changes of one kind to report as individual events. If a poll finds

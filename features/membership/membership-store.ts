@@ -7,8 +7,8 @@
 import { existsSync, realpathSync, renameSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import * as z from 'zod';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { readHostKey, storeHostKey } from '../../lib/api/join/io/host-key-file.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { readHostKey, storeHostKey } from '../../lib/api/join/io/host-key-file.ts';
 import {
   listMembershipFiles,
   type PendingJoin,
@@ -18,36 +18,36 @@ import {
   removePendingJoin,
   reusableTokenSchema,
   savePendingJoin,
-} from '../../lib/api/join/io/join-files.js';
-import type { RouterSettings } from '../../lib/api/settings-endpoint.js';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
+} from '../../lib/api/join/io/join-files.ts';
+import type { RouterSettings } from '../../lib/api/settings-endpoint.ts';
+import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
 import {
   computeHostId,
   HOST_KEY_SEED_BYTES,
   HostKey,
   SigningKey,
-} from '../../lib/core/crypto/host-key.js';
+} from '../../lib/core/crypto/host-key.ts';
 import {
   type NetworkPassword,
   parseNetworkPassword,
-} from '../../lib/core/crypto/network-password.js';
-import type { Env } from '../../lib/core/env.js';
-import { DecodeError, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
-import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
-import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { unwrapSecret } from '../../lib/core/pasted-text.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import { orWipeNode } from '../../lib/core/pod-advice.js';
-import type { Problem } from '../../lib/core/problem.js';
+} from '../../lib/core/crypto/network-password.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { DecodeError, errorText, RequestError, WeaveError } from '../../lib/core/errors.ts';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { DurableFile } from '../../lib/core/io/durable-file.ts';
+import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { unwrapSecret } from '../../lib/core/pasted-text.ts';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import { orWipeNode } from '../../lib/core/pod-advice.ts';
+import type { Problem } from '../../lib/core/problem.ts';
 import type {
   MembershipOptions,
   PreparedRotation,
   StoredMembershipState,
-} from '../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { PASSWORD_OUTDATED } from './problems.js';
+} from '../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { PASSWORD_OUTDATED } from './problems.ts';
 
 type MembersFileContent = StoredMembershipState & { readonly reusableToken: ReusableToken | null };
 

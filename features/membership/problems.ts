@@ -1,6 +1,6 @@
 /** The kinds of problems with the network's members and its password. */
-import { orDeletePod } from '../../lib/core/pod-advice.js';
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { orDeletePod } from '../../lib/core/pod-advice.ts';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const HOST_ISOLATED = defineFault('host-isolated', {
   meaning: "This host's own link is down, or it has lost all other hosts.",

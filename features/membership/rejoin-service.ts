@@ -9,31 +9,31 @@ import {
   type ReusableToken,
   readJoinHistory,
   saveJoinHistory,
-} from '../../lib/api/join/io/join-files.js';
+} from '../../lib/api/join/io/join-files.ts';
 import {
   type JoinApplicant,
   redeemJoinToken,
   requestJoin,
-} from '../../lib/api/join/io/redeem-join-token.js';
+} from '../../lib/api/join/io/redeem-join-token.ts';
 import {
   type JoinReply,
   type JoinRequest,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
-} from '../../lib/api/join/join-endpoints.js';
-import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.js';
-import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
-import { computeHostId } from '../../lib/core/crypto/host-key.js';
-import { errorFields, RequestError, WeaveError } from '../../lib/core/errors.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+} from '../../lib/api/join/join-endpoints.ts';
+import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.ts';
+import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { computeHostId } from '../../lib/core/crypto/host-key.ts';
+import { errorFields, RequestError, WeaveError } from '../../lib/core/errors.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import {
   getTargetPortOrDefault,
   parseTargetAddress,
   replaceTargetPort,
-} from '../../lib/core/peer-target-address.js';
-import type { JoinGrant } from '../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { decodeTrustRecord } from '../../mesh/members/trust-record.js';
-import type { MembershipContext } from './context.js';
+} from '../../lib/core/peer-target-address.ts';
+import type { JoinGrant } from '../../mesh/members/membership-types.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { decodeTrustRecord } from '../../mesh/members/trust-record.ts';
+import type { MembershipContext } from './context.ts';
 
 /** How long to wait before redeeming the stored token again. */
 const RETRY_MS = 15_000;

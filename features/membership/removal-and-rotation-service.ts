@@ -8,24 +8,24 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import type {} from '../../ipam/allocator-types.js';
+import type {} from '../../ipam/allocator-types.ts';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
   ListedHost,
   MembersChangePreview,
   MembersChangeResult,
-} from '../../lib/api/membership-endpoints.js';
-import { toHex } from '../../lib/core/bytes.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { formatProblem } from '../../lib/core/problem.js';
-import type { RangeOwnerStatus } from '../../lib/core/protocol-status.js';
-import { sh } from '../../lib/core/shell.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
-import { explainLocalMemberStatus } from '../../lib/health/connection-problems.js';
-import { formatFullGrantKey } from '../../mesh/members/grants.js';
-import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.js';
+} from '../../lib/api/membership-endpoints.ts';
+import { toHex } from '../../lib/core/bytes.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { formatProblem } from '../../lib/core/problem.ts';
+import type { RangeOwnerStatus } from '../../lib/core/protocol-status.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
+import { explainLocalMemberStatus } from '../../lib/health/connection-problems.ts';
+import { formatFullGrantKey } from '../../mesh/members/grants.ts';
+import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.ts';
 import {
   formatEntryId,
   type KeptTrustEntries,
@@ -34,8 +34,8 @@ import {
   type MemberChangeIntent,
   type MemberChangePlan,
   planChange,
-} from './member-change-plan.js';
-import { MAX_NAMED_ADMINS } from './member-directory.js';
+} from './member-change-plan.ts';
+import { MAX_NAMED_ADMINS } from './member-directory.ts';
 
 const POLL_MS = 50;
 /** How long to wait for the neighbours to confirm a change. They normally need one RTT. */

@@ -1,6 +1,6 @@
 /** The keys of `state.json` that concern this host's membership of the network. */
 import * as z from 'zod';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 export const membershipStateSchema = z.object({
   /**

@@ -1,7 +1,7 @@
 /** Checks this host's own link, without which it cannot tell whether other hosts are absent. */
 import { networkInterfaces } from 'node:os';
-import { parseIp } from '../../lib/core/ip.js';
-import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.js';
+import { parseIp } from '../../lib/core/ip.ts';
+import { listDefaultRouteSources } from '../../mesh/io/advertised-addresses.ts';
 
 /**
  * Returns whether the interface of a default route has a carrier. Without a default route, any

@@ -9,23 +9,23 @@
  *   IPv6 groups (16 bytes each).
  * - Type 1 means that the host needs every group. It is followed by a `MulticastFloodReason`.
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { Family } from '../../lib/core/ip.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { Family } from '../../lib/core/ip.ts';
 import {
   getMulticastGroupFamily,
   type MulticastGroup,
   multicastGroupToBytes,
   readMulticastGroup,
-} from '../../lib/core/multicast-group.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { parseReasonCode } from '../../lib/core/untrusted-text.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
+} from '../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { parseReasonCode } from '../../lib/core/untrusted-text.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.ts';
 import {
   MAX_MULTICAST_GROUPS,
   MULTICAST_FLOOD_REASONS,
   type MulticastFloodReason,
-} from './local-listeners.js';
+} from './local-listeners.ts';
 
 /**
  * The set of multicast groups that a host needs, or a code that explains why the host needs every

@@ -6,15 +6,15 @@
  *        <─── queries, remote memberships ───┘
  */
 
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { Env } from '../../lib/core/env.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { cacheResult } from '../../lib/core/promises.js';
-import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { MulticastFloodReason } from './local-listeners.js';
-import { MulticastTable } from './multicast-table.js';
-import { buildMulticastReport, registerMulticastMetrics } from './status.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import type { Env } from '../../lib/core/env.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { cacheResult } from '../../lib/core/promises.ts';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { MulticastFloodReason } from './local-listeners.ts';
+import { MulticastTable } from './multicast-table.ts';
+import { buildMulticastReport, registerMulticastMetrics } from './status.ts';
 
 /** How long the status report caches workload names. Listing the workloads is slow. */
 const NAMES_VALID_MS = 10_000;

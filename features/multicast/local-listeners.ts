@@ -10,16 +10,16 @@
  * workload acts as a multicast router.
  */
 
-import { FAMILIES } from '../../lib/core/ip.js';
-import type { Mac } from '../../lib/core/mac.js';
+import { FAMILIES } from '../../lib/core/ip.ts';
+import type { Mac } from '../../lib/core/mac.ts';
 import {
   getMulticastGroupFamily,
   type MulticastGroup,
   type MulticastMembershipQuery,
   type MulticastMembershipReport,
   type MulticastSnoopingEvent,
-} from '../../lib/core/multicast-group.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+} from '../../lib/core/multicast-group.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 
 /** The reasons why a host receives every multicast group. Hosts publish the code, not the text. */
 export const MULTICAST_FLOOD_REASONS = {

@@ -7,26 +7,26 @@
  *   data plane <─────── groups needed by other hosts ──────────────┘
  */
 
-import type { Mac } from '../../lib/core/mac.js';
+import type { Mac } from '../../lib/core/mac.ts';
 import {
   formatMulticastGroup,
   type MulticastGroup,
   type MulticastMembershipQuery,
   type MulticastSnoopingEvent,
   multicastGroupToMac,
-} from '../../lib/core/multicast-group.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+} from '../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   GroupSubscriptionTable,
   type GroupSubscriptionTableDeps,
   type MulticastSubscription,
-} from './group-subscriptions.js';
+} from './group-subscriptions.ts';
 import {
   LocalMulticastListenerTable,
   MULTICAST_FLOOD_REASONS,
   type MulticastFloodReason,
-} from './local-listeners.js';
+} from './local-listeners.ts';
 
 /**
  * How long to collect subscription changes before announcing them to other hosts. An application

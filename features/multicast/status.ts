@@ -3,13 +3,13 @@ import type {
   MulticastStatusReport,
   PortSecurityReport,
   RouterStatusReport,
-} from '../../lib/api/status-report.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
-import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { MulticastStreamStats } from '../../lib/core/protocol-status.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
-import type { MulticastStatus } from './multicast-table.js';
+} from '../../lib/api/status-report.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { MulticastStreamStats } from '../../lib/core/protocol-status.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
+import type { MulticastStatus } from './multicast-table.ts';
 
 interface MulticastReportInput {
   readonly status: MulticastStatus;

@@ -1,6 +1,6 @@
 /** What publications need from the router and from the other features. */
 
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -8,14 +8,14 @@ import {
   type Ip,
   ipFamily,
   isPrivateAddress,
-} from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { listNonClientNetworks } from './family-plan.js';
-import type { Ports, Publication, PublicationEnd } from './publication.js';
-import type { PublicationsState } from './state.js';
-import type { PortAccess } from './verdict.js';
+} from '../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { listNonClientNetworks } from './family-plan.ts';
+import type { Ports, Publication, PublicationEnd } from './publication.ts';
+import type { PublicationsState } from './state.ts';
+import type { PortAccess } from './verdict.ts';
 
 export interface PublicationsContext extends FeatureContext<unknown, PublicationsState> {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;

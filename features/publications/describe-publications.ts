@@ -1,14 +1,14 @@
 /** Puts publications and their verdicts into words. */
-import type { PublicationReport } from '../../lib/api/status-report.js';
-import type { Family } from '../../lib/core/ip.js';
-import { formatPeerName } from '../../lib/core/peer-name.js';
-import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { type MemberContext, nameOf, publicAddressOf } from './context.js';
-import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
-import { formatPortRange, formatPorts, type Publication } from './publication.js';
-import { MAX_UDP_FLOWS } from './target-rules.js';
-import { type Finding, isFailure, isWorking, mainFamilyOf, type Verdict } from './verdict.js';
+import type { PublicationReport } from '../../lib/api/status-report.ts';
+import type { Family } from '../../lib/core/ip.ts';
+import { formatPeerName } from '../../lib/core/peer-name.ts';
+import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { type MemberContext, nameOf, publicAddressOf } from './context.ts';
+import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
+import { formatPortRange, formatPorts, type Publication } from './publication.ts';
+import { MAX_UDP_FLOWS } from './target-rules.ts';
+import { type Finding, isFailure, isWorking, mainFamilyOf, type Verdict } from './verdict.ts';
 
 /** The findings under which some clients may still get through. */
 const RESTRICTIONS: readonly Finding[] = [

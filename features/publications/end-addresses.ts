@@ -1,12 +1,12 @@
 /** Finds the overlay addresses of the publications' ends. */
-import { isHostAddressEntry } from '../../dns/host-name-guard.js';
-import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
-import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { isVmId } from '../../workloads/vms/vm-registry.js';
-import type { ListContext, MemberContext } from './context.js';
-import type { Publication, PublicationEnd } from './publication.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
+import type { DnsNameEntry } from '../../dns/name-entry.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
+import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { isVmId } from '../../workloads/vms/vm-registry.ts';
+import type { ListContext, MemberContext } from './context.ts';
+import type { Publication, PublicationEnd } from './publication.ts';
 
 /** Returns the A records of a name. */
 export function lookUpName({ names }: ListContext, name: string): DnsNameEntry[] {

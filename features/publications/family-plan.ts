@@ -1,6 +1,6 @@
 /** Declares what this host does for publications in one address family, and who is a client. */
-import { NON_PUBLIC_NETWORKS } from '../../host/firewall/ruleset-input.js';
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { NON_PUBLIC_NETWORKS } from '../../host/firewall/ruleset-input.ts';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   cidrContains,
@@ -8,10 +8,10 @@ import {
   type Ip,
   ipFamily,
   parseCidr,
-} from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Listener } from './listeners.js';
-import { formatPortRange, type Ports, type Publication, parsePorts } from './publication.js';
+} from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Listener } from './listeners.ts';
+import { formatPortRange, type Ports, type Publication, parsePorts } from './publication.ts';
 
 /** A publication with the overlay address of its target. */
 export type Served = Publication & { readonly to: Ip };

@@ -2,12 +2,12 @@
  * Deletes a server's conntrack entries that a change has made wrong. Otherwise, a client would keep
  * the former target, or the lack of one, for as long as it keeps sending.
  */
-import { runInsideNetns } from '../../host/linux/netns-manager.js';
-import { cidrContains, type Ip, ipFamily } from '../../lib/core/ip.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
-import type { MemberContext } from './context.js';
-import type { Served } from './family-plan.js';
-import { formatPorts, IP_PROTOCOLS, type Ports } from './publication.js';
+import { runInsideNetns } from '../../host/linux/netns-manager.ts';
+import { cidrContains, type Ip, ipFamily } from '../../lib/core/ip.ts';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
+import type { MemberContext } from './context.ts';
+import type { Served } from './family-plan.ts';
+import { formatPorts, IP_PROTOCOLS, type Ports } from './publication.ts';
 
 const identify = ({ server, target, to }: Served): string =>
   `${formatPorts(server.ports)} ${to} ${target.ports.first}`;

@@ -1,9 +1,9 @@
 /** Defines the HTTP API routes for `weave publish`, and for its check in `weave doctor`. */
 import * as z from 'zod';
-import { PublicationEndpoints } from '../../lib/api/allow-and-route-endpoints.js';
-import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
-import { refusal } from './parse-ends.js';
-import type { PublicationCommands } from './publication-commands.js';
+import { PublicationEndpoints } from '../../lib/api/allow-and-route-endpoints.ts';
+import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.ts';
+import { refusal } from './parse-ends.ts';
+import type { PublicationCommands } from './publication-commands.ts';
 
 const end = z.string().max(300);
 const request = z.strictObject({

@@ -1,23 +1,23 @@
 /** The entry point of `weave publish`, which leads a server's public ports to another host. */
 
-import type { FeatureContext } from '../../workloads/context.js';
-import { isReportedHere, type PublicationsContext } from './context.js';
-import { describeVerdict, toReport } from './describe-publications.js';
-import { createPublicationRoutes } from './http-routes.js';
-import { registerPublicationMetrics } from './metrics.js';
-import type { Publication } from './publication.js';
-import { PublicationChannel } from './publication-channel.js';
-import { PublicationCommands } from './publication-commands.js';
-import { PublicationList } from './publication-list.js';
-import { PublicationService } from './publication-service.js';
-import { PublicationTester } from './publication-tester.js';
-import { ServerInspector } from './server-inspector.js';
-import type { PublicationsState } from './state.js';
-import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.js';
-import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.js';
-import { VerdictBoard } from './verdict-board.js';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { isReportedHere, type PublicationsContext } from './context.ts';
+import { describeVerdict, toReport } from './describe-publications.ts';
+import { createPublicationRoutes } from './http-routes.ts';
+import { registerPublicationMetrics } from './metrics.ts';
+import type { Publication } from './publication.ts';
+import { PublicationChannel } from './publication-channel.ts';
+import { PublicationCommands } from './publication-commands.ts';
+import { PublicationList } from './publication-list.ts';
+import { PublicationService } from './publication-service.ts';
+import { PublicationTester } from './publication-tester.ts';
+import { ServerInspector } from './server-inspector.ts';
+import type { PublicationsState } from './state.ts';
+import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.ts';
+import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.ts';
+import { VerdictBoard } from './verdict-board.ts';
 
-export { listNonClients } from './context.js';
+export { listNonClients } from './context.ts';
 
 /** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
 export const loadPublications = ({

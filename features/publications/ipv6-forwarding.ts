@@ -7,15 +7,15 @@ import {
   forceForwardingKey,
   formatIpv6ForwardingMarker,
   listBridgeMacs,
-} from '../../host/firewall/forwarding-rules.js';
-import { stage } from '../../host/firewall/layout.js';
-import type { NftChains } from '../../host/firewall/nft-table-spec.js';
-import { drop } from '../../host/firewall/rule-syntax.js';
-import { isDefaultRoute, type LinkState } from '../../host/linux/link-state.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { isIpv6 } from '../../lib/core/ip.js';
-import type { MemberContext } from './context.js';
-import { isPublicAddress } from './family-plan.js';
+} from '../../host/firewall/forwarding-rules.ts';
+import { stage } from '../../host/firewall/layout.ts';
+import type { NftChains } from '../../host/firewall/nft-table-spec.ts';
+import { drop } from '../../host/firewall/rule-syntax.ts';
+import { isDefaultRoute, type LinkState } from '../../host/linux/link-state.ts';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import { isIpv6 } from '../../lib/core/ip.ts';
+import type { MemberContext } from './context.ts';
+import { isPublicAddress } from './family-plan.ts';
 
 export interface ForwardingPlan {
   /** The interfaces that forward because of the router, once `chains` filter them. */

@@ -3,11 +3,11 @@
  * Such a proxy hides each client behind a private address, which a service may trust.
  */
 import { readdirSync, readlinkSync } from 'node:fs';
-import { type NetnsHandle, runInsideNetns } from '../../host/linux/netns-manager.js';
-import { readListeningSockets } from '../../lib/core/io/socket-table.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { type Family, type Ip, ipFamily } from '../../lib/core/ip.js';
-import type { Ports } from './publication.js';
+import { type NetnsHandle, runInsideNetns } from '../../host/linux/netns-manager.ts';
+import { readListeningSockets } from '../../lib/core/io/socket-table.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
+import type { Ports } from './publication.ts';
 
 /**
  * Docker's proxy gets only the clients for which Docker has no NAT rule. The proxy of a rootless

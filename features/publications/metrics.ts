@@ -1,15 +1,15 @@
 /** The Prometheus metrics of the publications. */
-import { runInsideNetns } from '../../host/linux/netns-manager.js';
-import { FAMILIES } from '../../lib/core/ip.js';
-import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
-import type { MemberContext } from './context.js';
-import { formatEnds } from './describe-publications.js';
-import type { CounterKind } from './family-plan.js';
-import { formatPorts, type Ports, type Publication } from './publication.js';
-import type { PublicationList } from './publication-list.js';
-import type { PublicationService } from './publication-service.js';
-import { isFailure, isWorking, type Verdict } from './verdict.js';
+import { runInsideNetns } from '../../host/linux/netns-manager.ts';
+import { FAMILIES } from '../../lib/core/ip.ts';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.ts';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
+import type { MemberContext } from './context.ts';
+import { formatEnds } from './describe-publications.ts';
+import type { CounterKind } from './family-plan.ts';
+import { formatPorts, type Ports, type Publication } from './publication.ts';
+import type { PublicationList } from './publication-list.ts';
+import type { PublicationService } from './publication-service.ts';
+import { isFailure, isWorking, type Verdict } from './verdict.ts';
 
 interface MetricSources {
   readonly context: MemberContext;

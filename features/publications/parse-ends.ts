@@ -1,18 +1,18 @@
 /** Parses the two arguments of `weave publish`, and explains why a target cannot be published. */
-import { stripDnsDomain } from '../../lib/core/domain-name.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { parseIpOrNull } from '../../lib/core/ip.js';
-import { sh } from '../../lib/core/shell.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import { findDnsPort, type MemberContext, nameOf } from './context.js';
-import { findWorkloadAddress, isContainerEntry, lookUpName } from './end-addresses.js';
+import { stripDnsDomain } from '../../lib/core/domain-name.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { parseIpOrNull } from '../../lib/core/ip.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import { findDnsPort, type MemberContext, nameOf } from './context.ts';
+import { findWorkloadAddress, isContainerEntry, lookUpName } from './end-addresses.ts';
 import {
   formatPorts,
   isRange,
   type Ports,
   type PublicationEnd,
   parsePorts,
-} from './publication.js';
+} from './publication.ts';
 
 /** A publication's text has room for a name of this length, both as its target and in its rule. */
 const CONTAINER_NAME = /^\w[\w.-]{0,55}$/;

@@ -2,8 +2,8 @@
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { Socket } from 'node:net';
-import { errorCode } from '../../lib/core/errors.js';
-import { type Ip, ipFamily, isIpv6 } from '../../lib/core/ip.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import { type Ip, ipFamily, isIpv6 } from '../../lib/core/ip.ts';
 import {
   fdOf,
   IPPROTO_TCP,
@@ -12,8 +12,8 @@ import {
   SOL_SOCKET,
   TCP_DEFER_ACCEPT,
   trySetIntSocketOption,
-} from '../../lib/sys/socket-options.js';
-import type { Ports } from './publication.js';
+} from '../../lib/sys/socket-options.ts';
+import type { Ports } from './publication.ts';
 
 /** A UDP service need not answer, so silence is the best that it can be expected to show. */
 export const PROBE_RESULTS = ['open', 'refused', 'silent'] as const;

@@ -1,5 +1,5 @@
 /** The kinds of problems of publications. */
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const PUBLICATION_FAILED = defineFault('publication-failed', {
   meaning:

@@ -1,14 +1,14 @@
 /** Implements `weave publish`, which reports what the two hosts have done, not what was signed. */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import type { PublishReply, PublishRequest } from '../../lib/api/allow-and-route-endpoints.js';
-import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { isReportedHere, type MemberContext, nameOf } from './context.js';
-import { describeVerdict, formatEnds } from './describe-publications.js';
-import { parseServer, parseTarget, refusal } from './parse-ends.js';
-import { PUBLICATION_FAILED } from './problems.js';
+import type { PublishReply, PublishRequest } from '../../lib/api/allow-and-route-endpoints.ts';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { isReportedHere, type MemberContext, nameOf } from './context.ts';
+import { describeVerdict, formatEnds } from './describe-publications.ts';
+import { parseServer, parseTarget, refusal } from './parse-ends.ts';
+import { PUBLICATION_FAILED } from './problems.ts';
 import {
   conflicts,
   endsOverlap,
@@ -17,10 +17,10 @@ import {
   type Publication,
   type PublicationEnd,
   parsePublication,
-} from './publication.js';
-import type { PublicationChannel } from './publication-channel.js';
-import type { PublicationList } from './publication-list.js';
-import { mainFindingOf, verdictOf } from './verdict.js';
+} from './publication.ts';
+import type { PublicationChannel } from './publication-channel.ts';
+import type { PublicationList } from './publication-list.ts';
+import { mainFindingOf, verdictOf } from './verdict.ts';
 
 /** How often, and how far apart, the ends are asked while a signed change is on its way to them. */
 const SPREAD = { attempts: 10, intervalMs: 300 };

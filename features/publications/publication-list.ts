@@ -3,19 +3,19 @@
  * which is set by hand, and voids their signatures, neither ends nor hides them.
  */
 
-import { sh } from '../../lib/core/shell.js';
+import { sh } from '../../lib/core/shell.ts';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
   type PolicyFormat,
   type SavedPolicy,
-} from '../../mesh/members/enforced-policies.js';
-import { firstKeyIdOf } from '../../mesh/members/trust-record.js';
-import { RECORD_UNREADABLE } from '../../mesh/problems.js';
-import { type ListContext, nameOf } from './context.js';
-import { findWorkloadAddress, mapHostAddresses } from './end-addresses.js';
-import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.js';
-import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.js';
+} from '../../mesh/members/enforced-policies.ts';
+import { firstKeyIdOf } from '../../mesh/members/trust-record.ts';
+import { RECORD_UNREADABLE } from '../../mesh/problems.ts';
+import { type ListContext, nameOf } from './context.ts';
+import { findWorkloadAddress, mapHostAddresses } from './end-addresses.ts';
+import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
+import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.ts';
 
 export class PublicationList {
   readonly #context: ListContext;

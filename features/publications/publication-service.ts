@@ -4,25 +4,25 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { isHostAddressEntry } from '../../dns/host-name-guard.js';
-import type { PublishedPortTable } from '../../fastdp/published-port-guard.js';
-import { TABLES } from '../../host/firewall/layout.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
+import type { PublishedPortTable } from '../../fastdp/published-port-guard.ts';
+import { TABLES } from '../../host/firewall/layout.ts';
 import {
   type KernelPlan,
   lastAppliedPlan,
   type PlanState,
-} from '../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.js';
-import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.js';
+} from '../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
 import {
   findDnsPort,
   listInternalNetworks,
   listNonClients,
   type MemberContext,
-} from './context.js';
-import { EndAddresses, identifyEnd } from './end-addresses.js';
+} from './context.ts';
+import { EndAddresses, identifyEnd } from './end-addresses.ts';
 import {
   type CounterKind,
   counterName,
@@ -30,16 +30,16 @@ import {
   listServedPorts,
   type Served,
   selectFamily,
-} from './family-plan.js';
-import { forgetConnections } from './forget-connections.js';
-import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.js';
-import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.js';
-import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.js';
-import type { PublicationList } from './publication-list.js';
-import { compileHostRouting, isExitBlocked } from './reply-routes.js';
-import { buildServerChains, compileBootProtection } from './server-rules.js';
-import { buildTargetChains, buildTargetSets } from './target-rules.js';
-import { WorkloadRouter, type WorkloadTargets } from './workload-router.js';
+} from './family-plan.ts';
+import { forgetConnections } from './forget-connections.ts';
+import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.ts';
+import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.ts';
+import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.ts';
+import type { PublicationList } from './publication-list.ts';
+import { compileHostRouting, isExitBlocked } from './reply-routes.ts';
+import { buildServerChains, compileBootProtection } from './server-rules.ts';
+import { buildTargetChains, buildTargetSets } from './target-rules.ts';
+import { WorkloadRouter, type WorkloadTargets } from './workload-router.ts';
 
 const TABLE_OF = { 4: TABLES.publications[0], 6: TABLES.publications[1] };
 

@@ -1,13 +1,13 @@
 /** Tests the publications that lead to this host. verdict.ts describes a test, and judges it. */
-import { isVpnTunnel } from '../../host/linux/other-tunnels.js';
-import { FAMILIES, type Family, type Ip } from '../../lib/core/ip.js';
-import { type MemberContext, publicAddressOf } from './context.js';
-import { isLoopback, type Listener, selectListenersFor } from './listeners.js';
-import { type ProbeResult, probePort } from './probe-port.js';
-import { isRange, type Ports, type Publication } from './publication.js';
-import type { PublicationChannel, ServerState } from './publication-channel.js';
-import type { CounterReader, PublicationService } from './publication-service.js';
-import { areRepliesDiverted } from './reply-routes.js';
+import { isVpnTunnel } from '../../host/linux/other-tunnels.ts';
+import { FAMILIES, type Family, type Ip } from '../../lib/core/ip.ts';
+import { type MemberContext, publicAddressOf } from './context.ts';
+import { isLoopback, type Listener, selectListenersFor } from './listeners.ts';
+import { type ProbeResult, probePort } from './probe-port.ts';
+import { isRange, type Ports, type Publication } from './publication.ts';
+import type { PublicationChannel, ServerState } from './publication-channel.ts';
+import type { CounterReader, PublicationService } from './publication-service.ts';
+import { areRepliesDiverted } from './reply-routes.ts';
 import {
   type Finding,
   type InsideObservations,
@@ -17,7 +17,7 @@ import {
   type PortAccess,
   type ServerCounts,
   type Verdict,
-} from './verdict.js';
+} from './verdict.ts';
 
 /** How long a real client vouches for a port that this host cannot reach from outside. */
 const CLIENT_EVIDENCE_MS = 3_600_000;

@@ -6,10 +6,10 @@
  *
  * Source: spec/protocol.md 5.2.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PortRange } from '../../lib/sys/netlink/route-messages.js';
-import { hostHolder } from '../../mesh/members/grants.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PortRange } from '../../lib/sys/netlink/route-messages.ts';
+import { hostHolder } from '../../mesh/members/grants.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 
 export interface Ports extends PortRange {
   readonly protocol: 'tcp' | 'udp';

@@ -1,19 +1,19 @@
 /** Builds the policy routes that lead replies to a publication's server, on a host or in a container. */
-import { MARKS } from '../../host/firewall/layout.js';
-import { PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
-import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.js';
+import { MARKS } from '../../host/firewall/layout.ts';
+import { PRIVATE_NETWORKS } from '../../host/firewall/ruleset-input.ts';
+import type { HostDeps } from '../../host/linux/host-deps.ts';
+import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.ts';
 import {
   ANY_ADDRESS,
   createRoutingRule,
   NO_SOURCE,
   type PolicyRoutingSpec,
-} from '../../host/linux/policy-routing.js';
-import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../host/linux/rule-order.js';
+} from '../../host/linux/policy-routing.ts';
+import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../host/linux/rule-order.ts';
 import {
   EXIT_ROUTING_TABLE,
   PUBLICATION_ROUTING_TABLES,
-} from '../../lib/api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.ts';
 import {
   type Cidr,
   type Family,
@@ -21,15 +21,15 @@ import {
   parseCidr,
   parseIp,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
+} from '../../lib/core/ip.ts';
+import type { RoutingRule } from '../../lib/sys/netlink/route-messages.ts';
 import {
   type FamilyPlan,
   listNonClientNetworks,
   PROBE_SOURCES,
   type Served,
-} from './family-plan.js';
-import type { Publication } from './publication.js';
+} from './family-plan.ts';
+import type { Publication } from './publication.ts';
 
 const BY_MARK = EARLY_PRIORITIES.publications;
 const BY_ADDRESS = LATE_PRIORITIES.unmarkedReplies;

@@ -1,15 +1,15 @@
 /** Answers the questions to the server of a publication, and sends the inside probes. */
-import { MARKS } from '../../host/firewall/layout.js';
-import { isConntrackFull } from '../../host/linux/kernel-table-monitor.js';
-import { listMeshSourcePorts } from '../../host/linux/underlay-routes.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import type { Family } from '../../lib/core/ip.js';
-import type { MemberContext } from './context.js';
-import { isLoopback, isOnPorts, type Listener, readListeners } from './listeners.js';
-import { type ProbeResult, probePort } from './probe-port.js';
-import type { Ports, Publication } from './publication.js';
-import type { ServerState } from './publication-channel.js';
-import type { PublicationService } from './publication-service.js';
+import { MARKS } from '../../host/firewall/layout.ts';
+import { isConntrackFull } from '../../host/linux/kernel-table-monitor.ts';
+import { listMeshSourcePorts } from '../../host/linux/underlay-routes.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import type { Family } from '../../lib/core/ip.ts';
+import type { MemberContext } from './context.ts';
+import { isLoopback, isOnPorts, type Listener, readListeners } from './listeners.ts';
+import { type ProbeResult, probePort } from './probe-port.ts';
+import type { Ports, Publication } from './publication.ts';
+import type { ServerState } from './publication-channel.ts';
+import type { PublicationService } from './publication-service.ts';
 
 export class ServerInspector {
   readonly #context: MemberContext;

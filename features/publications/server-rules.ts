@@ -1,9 +1,9 @@
 /** Builds the nftables chains with which a server forwards its published ports. */
-import type { BootProtection } from '../../host/boot/boot-rules.js';
-import { MARKS, stage } from '../../host/firewall/layout.js';
-import type { NftChains } from '../../host/firewall/nft-table-spec.js';
-import { drop } from '../../host/firewall/rule-syntax.js';
-import { joinHostPort } from '../../lib/core/ip.js';
+import type { BootProtection } from '../../host/boot/boot-rules.ts';
+import { MARKS, stage } from '../../host/firewall/layout.ts';
+import type { NftChains } from '../../host/firewall/nft-table-spec.ts';
+import { drop } from '../../host/firewall/rule-syntax.ts';
+import { joinHostPort } from '../../lib/core/ip.ts';
 import {
   count,
   type FamilyPlan,
@@ -13,8 +13,8 @@ import {
   matchPorts,
   PROBE_SOURCES,
   toSet,
-} from './family-plan.js';
-import { isRange, type Ports } from './publication.js';
+} from './family-plan.ts';
+import { isRange, type Ports } from './publication.ts';
 
 export function buildServerChains(plan: FamilyPlan): NftChains {
   const { family, served, unservedPorts, bridge } = plan;

@@ -1,6 +1,6 @@
 /** The keys of `state.json` that belong to publications. */
 import * as z from 'zod';
-import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.js';
+import { savedPoliciesSchema } from '../../mesh/members/enforced-policies.ts';
 
 export const publicationsStateSchema = z.object({
   publications: savedPoliciesSchema,

@@ -2,10 +2,10 @@
  * Builds the nftables chains with which a target returns its replies through the server. The data
  * plane has already checked which host has sent the packets (fastdp/published-port-guard.ts).
  */
-import { MARKS, stage } from '../../host/firewall/layout.js';
-import { dynamicSet, type NftChains, type NftSets } from '../../host/firewall/nft-table-spec.js';
-import { drop, dropUncounted, rejectUncounted } from '../../host/firewall/rule-syntax.js';
-import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.js';
+import { MARKS, stage } from '../../host/firewall/layout.ts';
+import { dynamicSet, type NftChains, type NftSets } from '../../host/firewall/nft-table-spec.ts';
+import { drop, dropUncounted, rejectUncounted } from '../../host/firewall/rule-syntax.ts';
+import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
 import {
   type CounterKind,
   count,
@@ -15,9 +15,9 @@ import {
   matchConnections,
   matchPorts,
   toSet,
-} from './family-plan.js';
-import { isOnPorts } from './listeners.js';
-import { formatPortRange, type Ports } from './publication.js';
+} from './family-plan.ts';
+import { isOnPorts } from './listeners.ts';
+import { formatPortRange, type Ports } from './publication.ts';
 
 /**
  * Maximum number of UDP flows per publication and family whose replies can be corrected. A flow is

@@ -1,10 +1,10 @@
 /** Decides when this host's publications are tested, and publishes their verdicts. */
 import { isDeepStrictEqual } from 'node:util';
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { Publication } from './publication.js';
-import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { Publication } from './publication.ts';
+import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.ts';
 
 /** How often `check` must be called. */
 export const CHECK_INTERVAL_MS = 2_500;

@@ -6,12 +6,12 @@
  *
  * Source: spec/protocol.md 8.2.
  */
-import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import { FINDINGS, type Verdict, verdictOf } from './verdict.js';
+import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.ts';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
+import { FINDINGS, type Verdict, verdictOf } from './verdict.ts';
 
 type Entry = readonly [hash: string, verdict: Verdict];
 

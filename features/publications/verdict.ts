@@ -7,10 +7,10 @@
  * The inside part works on every line. The outside part adds the provider's firewall and the
  * server's NAT, for which the arrival of real clients is evidence too.
  */
-import type { Family } from '../../lib/core/ip.js';
-import type { ProxyKind } from './listeners.js';
-import type { ProbeResult } from './probe-port.js';
-import { isRange, type Ports } from './publication.js';
+import type { Family } from '../../lib/core/ip.ts';
+import type { ProxyKind } from './listeners.ts';
+import type { ProbeResult } from './probe-port.ts';
+import { isRange, type Ports } from './publication.ts';
 
 /** The first step that fails, or how far a test could see. An index is a code on the wire. */
 export const FINDINGS = [

@@ -1,14 +1,14 @@
 /** Installs the reply routes in this host's containers that are the target of a publication. */
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.js';
-import { syncPolicyRouting } from '../../host/linux/policy-routing.js';
-import { errorText } from '../../lib/core/errors.js';
-import { type Family, parseCidr } from '../../lib/core/ip.js';
-import type { MemberContext } from './context.js';
-import type { FamilyPlan, Served } from './family-plan.js';
-import { type Listener, readListeners } from './listeners.js';
-import type { Publication } from './publication.js';
-import { compileWorkloadRouting } from './reply-routes.js';
+import type { AttachedWorkload } from '../../host/linux/link-state.ts';
+import { type NetnsHandle, withNetlink } from '../../host/linux/netns-manager.ts';
+import { syncPolicyRouting } from '../../host/linux/policy-routing.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { type Family, parseCidr } from '../../lib/core/ip.ts';
+import type { MemberContext } from './context.ts';
+import type { FamilyPlan, Served } from './family-plan.ts';
+import { type Listener, readListeners } from './listeners.ts';
+import type { Publication } from './publication.ts';
+import { compileWorkloadRouting } from './reply-routes.ts';
 
 /** The publications that lead to this host's containers. */
 export type WorkloadTargets = Readonly<Record<Family, readonly Served[]>>;

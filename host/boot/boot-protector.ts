@@ -4,19 +4,19 @@
  * load-boot-rules.ts as the router starts.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import type { WatchedOperation } from '../../lib/core/health-tracker.js';
-import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { replaceFile } from '../../lib/core/io/replace-file.js';
-import { readSockets, SocketState } from '../../lib/core/io/socket-table.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { type Cidr, cidrContains, toHostCidr } from '../../lib/core/ip.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { runInsideNetns } from '../linux/netns-manager.js';
-import type { HostRouteManager } from '../routes/host-route-manager.js';
-import { BOOT_TABLE, type BootProtection, buildBootTable } from './boot-rules.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { replaceFile } from '../../lib/core/io/replace-file.ts';
+import { readSockets, SocketState } from '../../lib/core/io/socket-table.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { type Cidr, cidrContains, toHostCidr } from '../../lib/core/ip.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { runInsideNetns } from '../linux/netns-manager.ts';
+import type { HostRouteManager } from '../routes/host-route-manager.ts';
+import { BOOT_TABLE, type BootProtection, buildBootTable } from './boot-rules.ts';
 
 export class BootProtector {
   readonly #context: HostNetworkContext;

@@ -6,14 +6,14 @@
  * The table stays if the router never starts, so it must not cut the host off from its underlay.
  */
 
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import { stage, TABLES } from '../firewall/layout.js';
-import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.js';
-import { drop, ipKeyword, matchOverlaySubnets, rejectUncounted } from '../firewall/rule-syntax.js';
-import { NODE_VETH } from '../linux/interface-names.js';
-import { listMeshSourcePorts } from '../linux/underlay-routes.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import { stage, TABLES } from '../firewall/layout.ts';
+import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.ts';
+import { drop, ipKeyword, matchOverlaySubnets, rejectUncounted } from '../firewall/rule-syntax.ts';
+import { NODE_VETH } from '../linux/interface-names.ts';
+import { listMeshSourcePorts } from '../linux/underlay-routes.ts';
 
 export const [BOOT_TABLE] = TABLES.boot;
 

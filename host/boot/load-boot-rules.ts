@@ -1,13 +1,13 @@
 /** Loads the saved boot rules on a host where no systemd unit has done so, such as a node. */
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import type { SharedConfig } from '../../lib/api/router-context.js';
-import { errorText } from '../../lib/core/errors.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import type { Logger } from '../../lib/core/log.js';
-import { readLink } from '../linux/ip-configurator.js';
-import { createNetnsManager } from '../linux/netns-manager.js';
-import { nftTool } from '../linux/nft-tool.js';
-import { BOOT_TABLE } from './boot-rules.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import type { SharedConfig } from '../../lib/api/router-context.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { readLink } from '../linux/ip-configurator.ts';
+import { createNetnsManager } from '../linux/netns-manager.ts';
+import { nftTool } from '../linux/nft-tool.ts';
+import { BOOT_TABLE } from './boot-rules.ts';
 
 /**
  * Call this before the router waits for anything, such as an API server. It does nothing if a

@@ -4,13 +4,13 @@
  * The container engine is not queried.
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { formatCidr } from '../../lib/core/ip.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.js';
-import type { DiscoveredNetns, NetnsHandle } from '../linux/netns-manager.js';
-import type { Bridge } from './bridge.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { errorText, isResourceExhaustion } from '../../lib/core/errors.ts';
+import { formatCidr } from '../../lib/core/ip.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import { type AttachedWorkload, type LinkState, MAX_BRIDGE_MTU } from '../linux/link-state.ts';
+import type { DiscoveredNetns, NetnsHandle } from '../linux/netns-manager.ts';
+import type { Bridge } from './bridge.ts';
 
 /**
  * The maximum number of times to scan the host's network namespaces for workloads. The scan is

@@ -6,8 +6,8 @@
  * The option is set on the Weave bridge only, because the `net.bridge.bridge-nf-call-*` sysctls
  * would affect every bridge on the host.
  */
-import { errorText } from '../../lib/core/errors.js';
-import type { HostDeps } from '../linux/host-deps.js';
+import { errorText } from '../../lib/core/errors.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
 
 const NETFILTER_MODULE = 'br_netfilter';
 /** A sysctl that exists only while br_netfilter is loaded. */

@@ -3,9 +3,9 @@
  * adopts an existing bridge from a previous run or from Weave Net 2.
  * Source: spec/weave-net-2/host-network.md 1, 3.
  */
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { WeaveError } from '../../lib/core/errors.js';
-import { DEFAULT_MTU } from '../../lib/core/limits.js';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { DEFAULT_MTU } from '../../lib/core/limits.ts';
 import {
   DEFAULT_TAP_NAME,
   DOCKER_VETH_NAME_PREFIXES,
@@ -13,8 +13,8 @@ import {
   LEGACY_PCAP_VETH_NAME,
   WORKLOAD_INTERFACE_GROUP,
   WORKLOAD_VETH_NAME_PREFIX,
-} from '../linux/interface-names.js';
-import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.js';
+} from '../linux/interface-names.ts';
+import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.ts';
 
 /** The minimum IPv4 MTU (RFC 791). */
 export const MIN_BRIDGE_MTU = 68;

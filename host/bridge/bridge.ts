@@ -3,31 +3,31 @@
  * not reentrant, so `HostNetwork` calls them through its queue.
  */
 
-import { WeaveError } from '../../lib/core/errors.js';
-import { type Mac, parseMac } from '../../lib/core/mac.js';
-import { formatPeerName } from '../../lib/core/peer-name.js';
-import { fixByRunning, type Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { type Mac, parseMac } from '../../lib/core/mac.ts';
+import { formatPeerName } from '../../lib/core/peer-name.ts';
+import { fixByRunning, type Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { HostDeps, HostNetworkContext } from '../linux/host-deps.ts';
 import {
   DEFAULT_TAP_NAME,
   OVERLAY_INTERFACE_GROUP,
   VXLAN_DEVICE_NAME,
-} from '../linux/interface-names.js';
-import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.js';
-import { BRIDGE_MISCONFIGURED } from '../problems.js';
+} from '../linux/interface-names.ts';
+import { type LinkState, MAX_BRIDGE_MTU, type NetworkConfigChange } from '../linux/link-state.ts';
+import { BRIDGE_MISCONFIGURED } from '../problems.ts';
 import {
   isDetachedWorkloadPort,
   isDisabledWorkloadPort,
   planBridgeMacChange,
   planBridgeSetup,
   planPortReattachment,
-} from './bridge-plan.js';
+} from './bridge-plan.ts';
 import {
   buildBridgePortSysctls,
   buildNeighbourSysctls,
   planNeighbourTableLimitIncrease,
-} from './sysctls.js';
+} from './sysctls.ts';
 
 /**
  * Maximum size of the bridge's forwarding database. Frames to addresses that do not fit are

@@ -4,13 +4,13 @@
  * stored state. A port that leaves a bridge that still exists was detached on purpose, and is
  * forgotten.
  */
-import { errorText } from '../../lib/core/errors.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { isWeaveBridgePort } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { isWeaveBridgePort } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
 
 export class ExternalPortRestorer {
   readonly #context: HostNetworkContext;

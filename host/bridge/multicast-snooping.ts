@@ -12,9 +12,9 @@
  *
  * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
-import { isWorkloadBridgePort } from '../linux/interface-names.js';
-import type { LinkState, NetworkConfigChange } from '../linux/link-state.js';
-import { isLegacyPort } from './bridge-plan.js';
+import { isWorkloadBridgePort } from '../linux/interface-names.ts';
+import type { LinkState, NetworkConfigChange } from '../linux/link-state.ts';
+import { isLegacyPort } from './bridge-plan.ts';
 
 /**
  * How long to wait before re-enabling IGMP snooping after the kernel has disabled it. The kernel

@@ -2,8 +2,8 @@
  * Restores the interface aliases of workload ports. An alias identifies the workload behind a port,
  * but some monitoring tools overwrite the aliases of all interfaces.
  */
-import { isWorkloadBridgePort } from '../linux/interface-names.js';
-import type { LinkState, NetworkConfigChange } from '../linux/link-state.js';
+import { isWorkloadBridgePort } from '../linux/interface-names.ts';
+import type { LinkState, NetworkConfigChange } from '../linux/link-state.ts';
 
 export class PortAliasRestorer {
   /** The first non-empty alias of each bridge port, keyed by interface index. */

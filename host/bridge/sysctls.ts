@@ -2,7 +2,7 @@
  * Sysctl settings for the router's interfaces and the host: ARP timers, neighbour table size and
  * IPv6.
  */
-import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
+import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
 
 /**
  * Returns the sysctl settings for an overlay interface. The settings shorten the ARP and NDP

@@ -3,10 +3,10 @@
  * so a new pod must not inherit those of an earlier pod with the same address.
  */
 
-import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { Ip } from '../../lib/core/ip.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
+import type { Env } from '../../lib/core/env.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
 
 const RETRY_MS = 1000;
 

@@ -3,10 +3,10 @@
  * queues them until they are read, and discards them if the queue overflows.
  */
 
-import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { type LoggedPacket, NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
+import type { Env } from '../../lib/core/env.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { type LoggedPacket, NflogReader } from '../../lib/sys/netlink/nflog-reader.ts';
 
 /**
  * Maximum number of netlink datagrams to read in one call to `poll`. Each datagram contains about

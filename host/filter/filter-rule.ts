@@ -1,6 +1,6 @@
 /** Defines the filter rule into which both `weave allow` and network policies are compiled. */
 import { hash } from 'node:crypto';
-import { type Cidr, type Family, formatCidr, type Ip } from '../../lib/core/ip.js';
+import { type Cidr, type Family, formatCidr, type Ip } from '../../lib/core/ip.ts';
 
 export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
 export type Protocol = (typeof PROTOCOLS)[number];

@@ -4,8 +4,8 @@
  * Source: RFC 791, RFC 8200 section 4, RFC 9293, RFC 768, RFC 9260.
  */
 
-import { viewOf } from '../../lib/core/bytes.js';
-import { IPV6_OPTION_HEADERS, type Ip, ipFromBytes } from '../../lib/core/ip.js';
+import { viewOf } from '../../lib/core/bytes.ts';
+import { IPV6_OPTION_HEADERS, type Ip, ipFromBytes } from '../../lib/core/ip.ts';
 
 /**
  * The number of bytes to capture per packet. This covers an IPv4 header with options, or an IPv6

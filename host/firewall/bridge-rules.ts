@@ -14,21 +14,21 @@ import {
   NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../lib/api/host-resource-names.js';
-import { matchYieldedQueries } from './dns-redirect-rules.js';
-import { renderAttachedTagRules } from './isolation-rules.js';
-import { MARKS, stage } from './layout.js';
-import { matchServedZones, ON_LINK_NETWORKS } from './member-rules.js';
+} from '../../lib/api/host-resource-names.ts';
+import { matchYieldedQueries } from './dns-redirect-rules.ts';
+import { renderAttachedTagRules } from './isolation-rules.ts';
+import { MARKS, stage } from './layout.ts';
+import { matchServedZones, ON_LINK_NETWORKS } from './member-rules.ts';
 import {
   dynamicSet,
   HAS_STACKED_PRIORITY_TAG,
   IIF,
   type NftTableSpec,
   toIndexKey,
-} from './nft-table-spec.js';
-import { drop, matchAddresses } from './rule-syntax.js';
-import type { HostRulesetInput } from './ruleset-input.js';
-import { isAllowed } from './zones.js';
+} from './nft-table-spec.ts';
+import { drop, matchAddresses } from './rule-syntax.ts';
+import type { HostRulesetInput } from './ruleset-input.ts';
+import { isAllowed } from './zones.ts';
 
 /**
  * @param unattachedPorts The indexes of the ports of other bridges that are known to lead to no

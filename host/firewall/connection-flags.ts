@@ -1,5 +1,5 @@
 /** Stores one of layout.ts's `CONNECTION_FLAGS` with a tracked connection. */
-import type { HostRulesetInput } from './ruleset-input.js';
+import type { HostRulesetInput } from './ruleset-input.ts';
 
 interface ConnectionFlag {
   /** The label's bit number. */

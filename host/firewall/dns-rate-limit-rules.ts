@@ -5,13 +5,13 @@
  *
  * Workloads are told apart by MAC address, because a workload can have any number of IP addresses.
  */
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { type Ip, ipFromBytes } from '../../lib/core/ip.js';
-import { Errno } from '../../lib/sys/libc.js';
-import { hasErrno } from '../../lib/sys/netlink/netlink.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.js';
-import { drop } from './rule-syntax.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { type Ip, ipFromBytes } from '../../lib/core/ip.ts';
+import { Errno } from '../../lib/sys/libc.ts';
+import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.ts';
+import { drop } from './rule-syntax.ts';
 
 const DROP = drop('dns-flood');
 const FAMILIES = ['ip', 'ip6'];

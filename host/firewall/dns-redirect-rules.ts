@@ -9,11 +9,11 @@
  *   every other client                                   redirected
  */
 
-import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
-import { MARKS, ROUTER_DNS_DSCP, stage } from './layout.js';
-import type { NftChains } from './nft-table-spec.js';
-import { ipKeyword, matchNetworks } from './rule-syntax.js';
-import type { DnsEndpoint, DnsRedirect, HostRulesetInput } from './ruleset-input.js';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
+import { MARKS, ROUTER_DNS_DSCP, stage } from './layout.ts';
+import type { NftChains } from './nft-table-spec.ts';
+import { ipKeyword, matchNetworks } from './rule-syntax.ts';
+import type { DnsEndpoint, DnsRedirect, HostRulesetInput } from './ruleset-input.ts';
 
 /** Returns the addresses on which DNS queries are redirected. */
 export const listRedirectedAddresses = (server: DnsRedirect | null): string[] =>

@@ -22,14 +22,14 @@ import {
   CANARY_NFT_TABLE,
   GUARD_NFT_TABLE,
   NFT_TABLE,
-} from '../../lib/api/host-resource-names.js';
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { NftTableName } from '../../lib/core/nftables-types.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../../lib/core/problems.js';
-import { RULES_NOT_ENFORCED } from '../../lib/health/problems.js';
-import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+} from '../../lib/api/host-resource-names.ts';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { PROTECTION_FAILED } from '../../lib/core/problems.ts';
+import { RULES_NOT_ENFORCED } from '../../lib/health/problems.ts';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.ts';
 import {
   acceptVerdict,
   dropVerdict,
@@ -38,10 +38,10 @@ import {
   NftablesBatch,
   type NftExpression,
   setPriorityBit,
-} from '../../lib/sys/netlink/nftables-batch.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import type { NftSocket } from '../linux/nft-tool.js';
-import { CANARY_BIT, locateStage } from './layout.js';
+} from '../../lib/sys/netlink/nftables-batch.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import type { NftSocket } from '../linux/nft-tool.ts';
+import { CANARY_BIT, locateStage } from './layout.ts';
 
 /**
  * The table names for each of the two routers in a take-over, and the offset of its chains' hook

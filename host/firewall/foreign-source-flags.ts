@@ -3,9 +3,9 @@
  * forge such a request in a victim's name, and then send "replies" to the victim.
  */
 
-import { renderConnectionFlag } from './connection-flags.js';
-import { CONNECTION_FLAGS } from './layout.js';
-import type { HostRulesetInput } from './ruleset-input.js';
+import { renderConnectionFlag } from './connection-flags.ts';
+import { CONNECTION_FLAGS } from './layout.ts';
+import type { HostRulesetInput } from './ruleset-input.ts';
 
 const FLAGS = {
   overlay: CONNECTION_FLAGS.foreignOnOverlay,

@@ -2,14 +2,14 @@
  * Builds the chains of `inet weave` for the interfaces on which the router has enabled IPv4
  * forwarding. Such an interface routed nothing before, so it may route only the overlay's flows.
  */
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import type { NftChainInfo } from '../../lib/core/nftables-types.js';
-import { isVmBridgePort } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
-import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
-import { drop } from './rule-syntax.js';
-import type { HostRulesetInput } from './ruleset-input.js';
-import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import type { NftChainInfo } from '../../lib/core/nftables-types.ts';
+import { isVmBridgePort } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.ts';
+import { drop } from './rule-syntax.ts';
+import type { HostRulesetInput } from './ruleset-input.ts';
+import { matchLocalTransit } from './unmasqueraded-lan-rules.ts';
 
 /**
  * Each interface has an empty chain, whose name records the value of the global switch and the

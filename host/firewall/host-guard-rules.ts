@@ -1,17 +1,17 @@
 /** Describes to the flush guard which traffic the host's tables filter. */
-import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import { parseCidr, toHostCidr } from '../../lib/core/ip.js';
+import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { parseCidr, toHostCidr } from '../../lib/core/ip.ts';
 import {
   matchDestination,
   matchDestinationPort,
   matchInterface,
   matchProtocol,
   matchReservedMac,
-} from '../../lib/sys/netlink/nftables-batch.js';
-import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
-import type { FlushGuardRule } from './flush-guard.js';
-import { DOCKER_BRIDGES, type HostRulesetInput } from './ruleset-input.js';
+} from '../../lib/sys/netlink/nftables-batch.ts';
+import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import type { FlushGuardRule } from './flush-guard.ts';
+import { DOCKER_BRIDGES, type HostRulesetInput } from './ruleset-input.ts';
 
 /**
  * Returns the rules that cut off all workloads while nftables is flushed. They stand in for every

@@ -3,13 +3,13 @@
  * forged ICMP errors, and from local users who impersonate the router.
  */
 
-import { ipBytes, isIpv6 } from '../../lib/core/ip.js';
-import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
-import { matchReply } from './isolation-rules.js';
-import { PRIORITY_TAGS, stage } from './layout.js';
-import type { NftChains } from './nft-table-spec.js';
-import { drop, matchNetworks } from './rule-syntax.js';
-import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
+import { ipBytes, isIpv6 } from '../../lib/core/ip.ts';
+import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.ts';
+import { matchReply } from './isolation-rules.ts';
+import { PRIORITY_TAGS, stage } from './layout.ts';
+import type { NftChains } from './nft-table-spec.ts';
+import { drop, matchNetworks } from './rule-syntax.ts';
+import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.ts';
 
 /**
  * Returns the UDP ports of the extra data-plane threads (lanes) as one nftables range, or an empty

@@ -13,41 +13,41 @@
  * does the host's own traffic. Source: spec/weave-net-2/host-network.md 4, 6, 7; nft(8).
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
-import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.js';
-import { renderForeignSource } from './foreign-source-flags.js';
-import { buildForwardingChains, renderForwardingJump } from './forwarding-rules.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
+import { DNS_RATE_LIMIT_CHAINS, DNS_RATE_LIMIT_SETS } from './dns-rate-limit-rules.ts';
+import { renderForeignSource } from './foreign-source-flags.ts';
+import { buildForwardingChains, renderForwardingJump } from './forwarding-rules.ts';
 import {
   buildMeshPortChains,
   buildTrustedSubnetChains,
   jumpForMeshPorts,
   renderForgedIcmpRules,
-} from './host-protection-rules.js';
+} from './host-protection-rules.ts';
 import {
   buildIsolationChains,
   buildSubnetChains,
   renderRoutedLanForgeryRules,
-} from './isolation-rules.js';
-import { MARKS, stage } from './layout.js';
-import { buildMemberChains, MEMBER_SETS } from './member-rules.js';
+} from './isolation-rules.ts';
+import { MARKS, stage } from './layout.ts';
+import { buildMemberChains, MEMBER_SETS } from './member-rules.ts';
 import {
   BRIDGED_PAIRS_SETS,
   buildNatChains,
   hasLanRoutes,
   renderKeepPodSourceRules,
-} from './nat-rules.js';
-import type { NftChains, NftTableSpec } from './nft-table-spec.js';
+} from './nat-rules.ts';
+import type { NftChains, NftTableSpec } from './nft-table-spec.ts';
 import {
   buildNodeSets,
   buildNodeTrafficChains,
   renderNodeVethRules,
-} from './node-traffic-rules.js';
-import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.js';
-import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.js';
-import type { HostRulesetInput } from './ruleset-input.js';
-import { renderTailscaleLoopRules } from './tailscale-loop-rules.js';
-import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.js';
+} from './node-traffic-rules.ts';
+import { DETACHED_PORT_RULES, RESERVED_ADDRESS_RULE } from './port-input-rules.ts';
+import { drop, fromLocalBridge, matchAddresses } from './rule-syntax.ts';
+import type { HostRulesetInput } from './ruleset-input.ts';
+import { renderTailscaleLoopRules } from './tailscale-loop-rules.ts';
+import { LAN_SENDERS_SETS } from './unmasqueraded-lan-rules.ts';
 
 export function buildHostTable(host: HostRulesetInput): NftTableSpec {
   const dnsPort = host.dnsRedirect?.port ?? host.dnsPort;

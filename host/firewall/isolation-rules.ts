@@ -9,12 +9,12 @@
  * interface.
  */
 
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
-import { type Cidr, isIpv6 } from '../../lib/core/ip.js';
-import { renderForeignSource } from './foreign-source-flags.js';
-import { MARK_BITS, PRIORITY_TAGS, stage } from './layout.js';
-import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
+import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
+import { renderForeignSource } from './foreign-source-flags.ts';
+import { MARK_BITS, PRIORITY_TAGS, stage } from './layout.ts';
+import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.ts';
 import {
   drop,
   fromLocalBridge,
@@ -22,10 +22,10 @@ import {
   matchNetworks,
   matchOverlaySubnets,
   PRIORITY_IS,
-} from './rule-syntax.js';
-import { type ExposedHostAddress, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
-import { matchServedLans } from './unmasqueraded-lan-rules.js';
-import { allow } from './zones.js';
+} from './rule-syntax.ts';
+import { type ExposedHostAddress, type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.ts';
+import { matchServedLans } from './unmasqueraded-lan-rules.ts';
+import { allow } from './zones.ts';
 
 const cidrsOf = (addresses: readonly ExposedHostAddress[]): Cidr[] =>
   addresses.map(({ cidr }) => cidr);

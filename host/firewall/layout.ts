@@ -3,7 +3,7 @@
  * label and tag with its owner. A feature asks for a stage by name, and takes its marks from here.
  * Routing tables and `ip rule` priorities are in ../linux/policy-routing.ts.
  */
-import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.js';
+import { VXLAN_SKB_PRIORITY } from '../../fastdp/kernel/bpf-map-layout.ts';
 import {
   ALLOW_RULES_NFT_TABLE,
   BOOT_NFT_TABLE,
@@ -17,8 +17,8 @@ import {
   NFT_TABLE,
   NPC_NFT_TABLE,
   PUBLICATION_NFT_TABLE,
-} from '../../lib/api/host-resource-names.js';
-import type { NftTableName } from '../../lib/core/nftables-types.js';
+} from '../../lib/api/host-resource-names.ts';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
 
 type TableFamily = NftTableName['family'];
 

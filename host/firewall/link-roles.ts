@@ -1,7 +1,7 @@
 /** Finds the bridges and ports that the firewall treats differently from the underlay. */
-import { isDockerBridge, isPodmanBridge } from '../../lib/core/containers.js';
-import { type BridgeNames, DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
+import { isDockerBridge, isPodmanBridge } from '../../lib/core/containers.ts';
+import { type BridgeNames, DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
 
 /** The netlink link kinds that connect to a physical network. A physical NIC's kind is empty. */
 export const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];

@@ -10,12 +10,12 @@
  *                      runs early, because other programs can overwrite marks with CONNMARK.
  *   forward and input  Apply the member's rows of zones.ts to packets from recorded addresses.
  */
-import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
-import { renderForeignSource } from './foreign-source-flags.js';
-import { dynamicSet, type NftChains } from './nft-table-spec.js';
-import { drop, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule-syntax.js';
-import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
-import { allow, isAllowed } from './zones.js';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.ts';
+import { renderForeignSource } from './foreign-source-flags.ts';
+import { dynamicSet, type NftChains } from './nft-table-spec.ts';
+import { drop, matchAddresses, matchNetworks, matchOverlaySubnets } from './rule-syntax.ts';
+import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.ts';
+import { allow, isAllowed } from './zones.ts';
 
 export const MEMBER_SETS = { members: dynamicSet('ether_addr', '2s') };
 /** The destinations that belong to the bridge itself, whichever subnets it has. */

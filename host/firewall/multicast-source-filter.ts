@@ -1,8 +1,8 @@
 /** Describes the multicast filter in a workload's own network namespace. */
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { type Cidr, isIpv6, parseCidr } from '../../lib/core/ip.js';
-import type { MulticastSourceFilter } from '../linux/nft-tool.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import { type Cidr, isIpv6, parseCidr } from '../../lib/core/ip.ts';
+import type { MulticastSourceFilter } from '../linux/nft-tool.ts';
 
 /**
  * Returns the filter that makes a workload's interface accept multicast only from its own IPv4

@@ -3,18 +3,18 @@
  * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
-import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
-import { isIpv6 } from '../../lib/core/ip.js';
-import { buildDnsRedirectChains, renderKeepDnsClientRules } from './dns-redirect-rules.js';
-import { stage } from './layout.js';
-import { dynamicSet, type NftChains } from './nft-table-spec.js';
-import { ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
-import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.js';
+import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.ts';
+import { isIpv6 } from '../../lib/core/ip.ts';
+import { buildDnsRedirectChains, renderKeepDnsClientRules } from './dns-redirect-rules.ts';
+import { stage } from './layout.ts';
+import { dynamicSet, type NftChains } from './nft-table-spec.ts';
+import { ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.ts';
+import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.ts';
 import {
   buildLocalTransitChains,
   matchServedLans,
   renderNoMasqueradeRules,
-} from './unmasqueraded-lan-rules.js';
+} from './unmasqueraded-lan-rules.ts';
 
 /**
  * The source and destination addresses of bridged connections, which are exempt from NAT.

@@ -21,9 +21,9 @@
  * is no saved fingerprint, every change notification triggers a repair.
  */
 
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import type { NftSetElementUpdate } from '../../lib/core/nftables-types.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import type { NftSetElementUpdate } from '../../lib/core/nftables-types.ts';
 
 /** Pure functions that turn a state into nftables rules. `State` is opaque to the enforcer. */
 export interface NftRuleCompiler<State> {

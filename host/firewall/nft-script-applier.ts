@@ -6,9 +6,9 @@
  * A refused statement is replaced with `counter`, which has no effect on the packet. The rest of
  * the rule, including its verdict, stays in force. Source: nft(8).
  */
-import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
+import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { Logger } from '../../lib/core/log.ts';
 
 interface OptionalStatement {
   /** The feature that does not work without the statement. */

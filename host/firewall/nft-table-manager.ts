@@ -4,22 +4,22 @@
  * and this file performs the I/O. The tables remain in the kernel after the process exits.
  */
 
-import type { Clock } from '../../lib/core/clock.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { NftTableName } from '../../lib/core/nftables-types.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED, PROTECTION_FAILED } from '../../lib/core/problems.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { FlushGuard, type GuardedTables } from './flush-guard.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED, PROTECTION_FAILED } from '../../lib/core/problems.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import { FlushGuard, type GuardedTables } from './flush-guard.ts';
 import {
   type NftEnforcerAction,
   type NftRuleCompiler,
   NftRuleEnforcer,
   type NftRuleObserver,
-} from './nft-rule-enforcer.js';
-import { NftScriptApplier } from './nft-script-applier.js';
+} from './nft-rule-enforcer.ts';
+import { NftScriptApplier } from './nft-script-applier.ts';
 
 export interface ManagedNftTablesSpec<State> {
   readonly tables: readonly NftTableName[];

@@ -3,8 +3,8 @@
  * tables into another. Unchanged chains and sets are not recreated, because a packet that arrives
  * while a base chain is being replaced can bypass both the old and the new chain.
  */
-import type { NftTableName } from '../../lib/core/nftables-types.js';
-import type { NftRuleCompiler } from './nft-rule-enforcer.js';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
+import type { NftRuleCompiler } from './nft-rule-enforcer.ts';
 
 export interface NftSetSpec {
   /** The type and flags, such as `type ifname; flags timeout;`. A map's type contains a colon. */

@@ -17,7 +17,7 @@
  * Source: `br_nf_pre_routing_finish` in net/bridge/br_netfilter_hooks.c.
  */
 
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import {
   cidrContains,
   FAMILIES,
@@ -26,13 +26,13 @@ import {
   type Ip,
   ipFamily,
   networkOf,
-} from '../../lib/core/ip.js';
-import { NODE_VETH } from '../linux/interface-names.js';
-import { renderConnectionFlag } from './connection-flags.js';
-import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.js';
-import type { NftChains, NftSets } from './nft-table-spec.js';
-import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.js';
-import type { HostRulesetInput, NodeAddresses } from './ruleset-input.js';
+} from '../../lib/core/ip.ts';
+import { NODE_VETH } from '../linux/interface-names.ts';
+import { renderConnectionFlag } from './connection-flags.ts';
+import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.ts';
+import type { NftChains, NftSets } from './nft-table-spec.ts';
+import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.ts';
+import type { HostRulesetInput, NodeAddresses } from './ruleset-input.ts';
 
 export interface RoutedNodes extends NodeAddresses {
   /** Those of the destinations that another VPN carries, each with that VPN's interface. */

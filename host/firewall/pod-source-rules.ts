@@ -12,8 +12,8 @@ import {
   type Ip,
   ipFamily,
   parseCidr,
-} from '../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
+} from '../../lib/core/ip.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
 
 /** The bridge port of a pod that may send from further source ranges. */
 export interface GatewayPort {

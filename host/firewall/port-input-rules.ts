@@ -14,12 +14,12 @@
  * Source: `br_handle_frame` in net/bridge/br_input.c; IEEE 802.1Q 8.6.3.
  */
 
-import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import type { Ip } from '../../lib/core/ip.js';
-import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.js';
-import { stage } from './layout.js';
-import type { NftTableSpec } from './nft-table-spec.js';
-import { drop } from './rule-syntax.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import { DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-names.ts';
+import { stage } from './layout.ts';
+import type { NftTableSpec } from './nft-table-spec.ts';
+import { drop } from './rule-syntax.ts';
 
 /** Compares the packet type (2 is multicast) first, because that is faster. */
 export const RESERVED_ADDRESS_RULE = `meta pkttype 2 ether daddr & ff:ff:ff:ff:ff:f0 == 01:80:c2:00:00:00 ${drop('unfiltered')} comment "skips the bridge"`;

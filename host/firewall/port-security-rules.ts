@@ -30,15 +30,15 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   OVERSIZED_NFLOG_GROUP,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../lib/api/host-resource-names.js';
-import { DEFAULT_MTU } from '../../lib/core/limits.js';
+} from '../../lib/api/host-resource-names.ts';
+import { DEFAULT_MTU } from '../../lib/core/limits.ts';
 import type {
   NftBaseChainSpec,
   NftSetElement,
   NftSetElementUpdate,
-} from '../../lib/core/nftables-types.js';
-import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.js';
-import { locateStage, stage } from './layout.js';
+} from '../../lib/core/nftables-types.ts';
+import { OVERLAY_INTERFACE_GROUP, WORKLOAD_INTERFACE_GROUP } from '../linux/interface-names.ts';
+import { locateStage, stage } from './layout.ts';
 import {
   IIF,
   type NftChainSpec,
@@ -46,13 +46,13 @@ import {
   type NftTableSpec,
   renderTablesScript,
   toIndexKey,
-} from './nft-table-spec.js';
+} from './nft-table-spec.ts';
 import {
   buildOtherSourceChains,
   type GatewayPort,
   POD_SOURCE_SETS,
   renderGatewayErrorRules,
-} from './pod-source-rules.js';
+} from './pod-source-rules.ts';
 import {
   buildPodPortSetElements,
   buildPortNameSetElement,
@@ -60,8 +60,8 @@ import {
   formatPortSecuritySetElement,
   type PodBridgePort,
   type PortSecuritySetElement,
-} from './port-security-set-elements.js';
-import { countDrop, drop, dropUncounted } from './rule-syntax.js';
+} from './port-security-set-elements.ts';
+import { countDrop, drop, dropUncounted } from './rule-syntax.ts';
 
 /** The rate limits for each bridge port, in frames per second. */
 export interface BridgePortRateLimits {

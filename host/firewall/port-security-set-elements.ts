@@ -3,12 +3,12 @@
  * written with `nft` or over netlink, and are read back when the router restarts.
  * Source: linux/netfilter/nf_tables.h, nft(8).
  */
-import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../lib/core/ip.js';
-import { MAX_NFT_COMMENT_CHARS } from '../../lib/core/limits.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
-import type { NftSetElement, NftSetElementInfo } from '../../lib/core/nftables-types.js';
-import { INDEX_KEY_BIT } from './nft-table-spec.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { type Ip, ipBytes, ipFromBytes, isIpv6, isLinkLocal } from '../../lib/core/ip.ts';
+import { MAX_NFT_COMMENT_CHARS } from '../../lib/core/limits.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
+import type { NftSetElement, NftSetElementInfo } from '../../lib/core/nftables-types.ts';
+import { INDEX_KEY_BIT } from './nft-table-spec.ts';
 
 /** A pod's port on the bridge. Instances are immutable, so a changed port is a new object. */
 export interface PodBridgePort {

@@ -4,19 +4,19 @@
  * are applied. The state is stored in an nftables table, from which it is read back after a router
  * restart.
  */
-import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import type { PortSecurityReport } from '../../lib/api/status-report.js';
-import { errorText, isResourceExhaustion } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import { type Ip, parseCidr } from '../../lib/core/ip.js';
-import { parseMac } from '../../lib/core/mac.js';
-import type { NftSetElementInfo } from '../../lib/core/nftables-types.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.js';
-import type { AttachedWorkload } from '../linux/link-state.js';
-import type { PortTrafficCounters } from '../linux/netns-manager.js';
-import type { ManagedNftTables, NftTableManager } from './nft-table-manager.js';
-import { type GatewayPort, isAllowedSource } from './pod-source-rules.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import type { PortSecurityReport } from '../../lib/api/status-report.ts';
+import { errorText, isResourceExhaustion } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import { type Ip, parseCidr } from '../../lib/core/ip.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import type { NftSetElementInfo } from '../../lib/core/nftables-types.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.ts';
+import type { AttachedWorkload } from '../linux/link-state.ts';
+import type { PortTrafficCounters } from '../linux/netns-manager.ts';
+import type { ManagedNftTables, NftTableManager } from './nft-table-manager.ts';
+import { type GatewayPort, isAllowedSource } from './pod-source-rules.ts';
 import {
   type BridgeSnapshot,
   buildTemporaryPortBlock,
@@ -24,7 +24,7 @@ import {
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
-} from './port-security-rules.js';
+} from './port-security-rules.ts';
 import {
   type DeviceSeenOnBridgePort,
   decodeCommentsByPort,
@@ -33,7 +33,7 @@ import {
   decodePodBridgePorts,
   decodePortAddresses,
   type PodBridgePort,
-} from './port-security-set-elements.js';
+} from './port-security-set-elements.ts';
 
 /** How long a port stays blocked after it exceeds a traffic limit. */
 const PENALTY_MS = 10_000;

@@ -7,9 +7,9 @@
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../lib/api/host-resource-names.js';
-import type { PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
+} from '../../lib/api/host-resource-names.ts';
+import type { PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
 import {
   cidrContains,
   type Family,
@@ -18,11 +18,11 @@ import {
   isLinkLocal,
   parseCidr,
   parseIp,
-} from '../../lib/core/ip.js';
-import type { NftTraceEvent } from '../../lib/core/nftables-types.js';
-import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import type { AttachedWorkload, LinkState } from '../linux/link-state.js';
+} from '../../lib/core/ip.ts';
+import type { NftTraceEvent } from '../../lib/core/nftables-types.ts';
+import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import type { AttachedWorkload, LinkState } from '../linux/link-state.ts';
 import {
   buildFirewallProbePacket,
   buildProbeFrame,
@@ -36,7 +36,7 @@ import {
   readPacketSourceAddress,
   renderFirewallProbeCleanupScript,
   renderFirewallProbeRules,
-} from './probe-packet.js';
+} from './probe-packet.ts';
 
 /** The point at which a probe packet is injected. */
 interface InjectionPoint {

@@ -6,12 +6,12 @@
  *    prerouting, output: trace ── all other chains ── input, postrouting: drop
  */
 
-import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
-import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.js';
-import { parseMac } from '../../lib/core/mac.js';
-import { PROBE_CHAIN_PRIORITIES } from './layout.js';
-import { dropUncounted } from './rule-syntax.js';
+import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.ts';
+import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import { PROBE_CHAIN_PRIORITIES } from './layout.ts';
+import { dropUncounted } from './rule-syntax.ts';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or

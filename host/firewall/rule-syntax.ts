@@ -1,9 +1,9 @@
 /** The pieces of nftables syntax that the host's rules share. They suit an `inet` table. */
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import type { DropReasonAt, UnwatchedReasonAt } from '../../lib/core/drop-causes.js';
-import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.js';
-import { CANARY_BIT, STOPPED_CANARY_BIT } from './layout.js';
-import { IIF, toIndexKey } from './nft-table-spec.js';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import type { DropReasonAt, UnwatchedReasonAt } from '../../lib/core/drop-causes.ts';
+import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.ts';
+import { CANARY_BIT, STOPPED_CANARY_BIT } from './layout.ts';
+import { IIF, toIndexKey } from './nft-table-spec.ts';
 
 /** Returns a statement that counts a drop. Each reason is a counter in `nft list counters`. */
 export const countDrop = (reason: DropReasonAt<'firewall'>): string => `counter name "${reason}"`;

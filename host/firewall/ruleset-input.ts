@@ -1,6 +1,6 @@
 /** Declares the facts about a host from which its firewall rules are generated. */
-import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.js';
-import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.js';
+import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
+import { type Cidr, cidrContains, type Ip, isIpv6, parseCidr } from '../../lib/core/ip.ts';
 
 export interface ExposedHostAddress {
   readonly cidr: Cidr;

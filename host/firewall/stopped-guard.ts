@@ -14,29 +14,29 @@
  * neither part, and a take-over does not install them.
  */
 
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import { BpfProgram } from '../../lib/sys/bpf/bpf.js';
-import { BpfAssembler } from '../../lib/sys/bpf/bpf-assembler.js';
-import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { BpfProgram } from '../../lib/sys/bpf/bpf.ts';
+import { BpfAssembler } from '../../lib/sys/bpf/bpf-assembler.ts';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.ts';
 import {
   gotoViaMap,
   matchInterface,
   NftablesBatch,
   setPriorityBit,
-} from '../../lib/sys/netlink/nftables-batch.js';
+} from '../../lib/sys/netlink/nftables-batch.ts';
 import {
   attachFilter,
   attachProgram,
   detachProgram,
   listAttachedPrograms,
   TcVerdict,
-} from '../../lib/sys/netlink/traffic-control.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { isWorkloadBridgePort, leadsToWorkload } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
-import { runInsideNetns } from '../linux/netns-manager.js';
-import { type FlushGuard, recreateCanaryTable, VOUCH_CHAIN } from './flush-guard.js';
-import { locateStage, STOPPED_CANARY_BIT, TABLES } from './layout.js';
+} from '../../lib/sys/netlink/traffic-control.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import { isWorkloadBridgePort, leadsToWorkload } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import { runInsideNetns } from '../linux/netns-manager.ts';
+import { type FlushGuard, recreateCanaryTable, VOUCH_CHAIN } from './flush-guard.ts';
+import { locateStage, STOPPED_CANARY_BIT, TABLES } from './layout.ts';
 
 const PROGRAM_NAME = 'weave_stopped';
 const [{ name: TABLE }] = TABLES.stoppedGuard;

@@ -4,10 +4,10 @@
  * The overlay answers that probe, and each network would then carry the other in a loop.
  * Source: `betterAddr` in Tailscale's wgengine/magicsock, and its net/tsaddr.
  */
-import { cidrContains, parseCidr } from '../../lib/core/ip.js';
-import { TAILSCALE_BYPASS_MARK } from '../linux/other-tunnels.js';
-import { drop, matchNetworks } from './rule-syntax.js';
-import type { HostRulesetInput } from './ruleset-input.js';
+import { cidrContains, parseCidr } from '../../lib/core/ip.ts';
+import { TAILSCALE_BYPASS_MARK } from '../linux/other-tunnels.ts';
+import { drop, matchNetworks } from './rule-syntax.ts';
+import type { HostRulesetInput } from './ruleset-input.ts';
 
 const TAILSCALE_NETWORKS = ['100.64.0.0/10', 'fd7a:115c:a1e0::/48'].map(parseCidr);
 

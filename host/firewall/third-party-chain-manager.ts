@@ -12,16 +12,16 @@
  * Source: spec/weave-net-2/host-network.md 6, 7; nft(8).
  */
 
-import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
-import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import type { IptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
-import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
-import type { LinkState } from '../linux/link-state.js';
-import { FIREWALL_LOCKED } from '../problems.js';
+import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.ts';
+import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { IptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.ts';
+import type { HostDeps, HostNetworkContext } from '../linux/host-deps.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import { FIREWALL_LOCKED } from '../problems.ts';
 import {
   type AcceptRuleConfig,
   chainDropsByDefault,
@@ -39,7 +39,7 @@ import {
   selectThirdPartyFilterChains,
   type ThirdPartyNftChain,
   toThirdPartyChainRef,
-} from './third-party-chain-rules.js';
+} from './third-party-chain-rules.ts';
 
 /**
  * Maximum number of other programs' chains to add accept rules to. A typical host has only a few.

@@ -4,14 +4,14 @@
  * Source: spec/weave-net-2/host-network.md 6; nft(8).
  */
 
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { isDockerBridge } from '../../lib/core/containers.js';
-import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.js';
-import { type BridgeNames, NODE_VETH } from '../linux/interface-names.js';
-import type { LinkState } from '../linux/link-state.js';
-import type { RoutedLanSubnets } from './ruleset-input.js';
-import { matchLocalTransit } from './unmasqueraded-lan-rules.js';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import { isDockerBridge } from '../../lib/core/containers.ts';
+import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.ts';
+import { type BridgeNames, NODE_VETH } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import type { RoutedLanSubnets } from './ruleset-input.ts';
+import { matchLocalTransit } from './unmasqueraded-lan-rules.ts';
 
 interface ThirdPartyNftChainRef {
   /** The chain's full name as written in `nft` scripts: `family table chain`. */

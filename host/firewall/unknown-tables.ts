@@ -3,12 +3,12 @@
  * rollback leaves those of the later version behind, and their rules still apply. They are not
  * deleted, because they may protect something, or belong to the administrator.
  */
-import { GUARD_NFT_TABLE, NFT_TABLE } from '../../lib/api/host-resource-names.js';
-import type { NftChainInfo, NftTableName } from '../../lib/core/nftables-types.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { FIREWALL_RESTRICTS } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+import { GUARD_NFT_TABLE, NFT_TABLE } from '../../lib/api/host-resource-names.ts';
+import type { NftChainInfo, NftTableName } from '../../lib/core/nftables-types.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { FIREWALL_RESTRICTS } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.ts';
 
 const FAMILY_NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries({ ...NFT_FAMILIES, netdev: 5 }).map(([name, number]) => [number, name]),

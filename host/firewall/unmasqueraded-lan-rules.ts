@@ -5,10 +5,10 @@
  * features/access/tables/lan-anti-spoofing-rules.ts stops workloads from spoofing the LAN's addresses.
  */
 
-import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import { MARK_BITS, stage } from './layout.js';
-import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.js';
-import type { UnmasqueradedLan } from './ruleset-input.js';
+import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { MARK_BITS, stage } from './layout.ts';
+import { dynamicSet, type NftChains, type NftSets } from './nft-table-spec.ts';
+import type { UnmasqueradedLan } from './ruleset-input.ts';
 
 /**
  * Other programs' default-drop chains accept this mark. They cannot select the traffic themselves,

@@ -5,7 +5,7 @@
  * and test/e2e/host/zones.test.ts walks it with real packets. The document's next table has the
  * rows for `weave publish`, whose senders only the data plane can tell apart.
  */
-import type { HostRulesetInput } from './ruleset-input.js';
+import type { HostRulesetInput } from './ruleset-input.ts';
 
 /** Where a packet comes from. */
 export type SourceZone =

@@ -3,11 +3,11 @@
  * does not record who has written it, so any sign counts.
  */
 import { readdirSync } from 'node:fs';
-import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { PHYSICAL_KINDS } from '../firewall/link-roles.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { isDefaultRoute, type LinkState } from '../linux/link-state.js';
+import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { PHYSICAL_KINDS } from '../firewall/link-roles.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { isDefaultRoute, type LinkState } from '../linux/link-state.ts';
 
 /** Source: sysctl.d(5). */
 const SYSCTL_DIRECTORIES = ['/etc', '/run', '/usr/local/lib', '/usr/lib'].map(

@@ -8,17 +8,17 @@
  * Source: `inet_forward_change` in net/ipv4/devinet.c.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { isIpv6 } from '../../lib/core/ip.js';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import { isIpv6 } from '../../lib/core/ip.ts';
 import {
   hasGlobalSwitchMarker,
   listBridgeMacs,
   listMarkedIndexes,
-} from '../firewall/forwarding-rules.js';
-import type { EnabledForwarding } from '../firewall/ruleset-input.js';
-import type { HostDeps, HostNetworkContext } from '../linux/host-deps.js';
-import { isDefaultRoute, type LinkState } from '../linux/link-state.js';
-import { findGlobalSwitchUser } from './global-switch-users.js';
+} from '../firewall/forwarding-rules.ts';
+import type { EnabledForwarding } from '../firewall/ruleset-input.ts';
+import type { HostDeps, HostNetworkContext } from '../linux/host-deps.ts';
+import { isDefaultRoute, type LinkState } from '../linux/link-state.ts';
+import { findGlobalSwitchUser } from './global-switch-users.ts';
 
 export const GLOBAL_SWITCH = 'net/ipv4/ip_forward';
 /** The kernel routes a packet only if this is set for the interface on which the packet arrived. */

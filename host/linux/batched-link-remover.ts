@@ -4,10 +4,10 @@
  * being deleted are therefore collected into the next batch.
  */
 import { randomInt } from 'node:crypto';
-import { Errno } from '../../lib/sys/libc.js';
-import { hasErrno } from '../../lib/sys/netlink/netlink.js';
-import { ignoreMissingLink, type RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { WORKLOAD_INTERFACE_GROUP } from './interface-names.js';
+import { Errno } from '../../lib/sys/libc.ts';
+import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
+import { ignoreMissingLink, type RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { WORKLOAD_INTERFACE_GROUP } from './interface-names.ts';
 
 /** The netlink operations needed to delete interfaces. */
 type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;

@@ -1,5 +1,5 @@
 /** Detects that a link has flapped or was replaced, even if that happened between two checks. */
-import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.js';
+import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
 interface PortHistory {
   /** An interface that replaces another may have the same name, but has a new index. */

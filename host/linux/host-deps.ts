@@ -3,24 +3,24 @@
  * engines. Tests replace individual calls. Errors carry a stable code.
  */
 
-import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.js';
-import type { SharedConfig } from '../../lib/api/router-context.js';
-import type { ContainerEngines } from '../../lib/core/containers.js';
-import type { Env } from '../../lib/core/env.js';
-import type { Cidr } from '../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.js';
-import type { HostConfig } from '../options.js';
-import type { HostStore } from '../state.js';
-import { createIpConfigurator, type IpConfigurator, readLink } from './ip-configurator.js';
-import { createNetnsManager, monitorOf, type NetnsManager } from './netns-manager.js';
-import { type NftTool, nftTool } from './nft-tool.js';
-import { BpfOffloadGuard } from './offload-guard.js';
-import { isFollowedRoute } from './other-tunnels.js';
-import { kernelPacketTracer } from './packet-tracer.js';
-import { createSysctlFiles, type SysctlFiles } from './sysctl-files.js';
+import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.ts';
+import type { SharedConfig } from '../../lib/api/router-context.ts';
+import type { ContainerEngines } from '../../lib/core/containers.ts';
+import type { Env } from '../../lib/core/env.ts';
+import type { Cidr } from '../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import { DEFAULT_MTU, IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
+import type { HostConfig } from '../options.ts';
+import type { HostStore } from '../state.ts';
+import { createIpConfigurator, type IpConfigurator, readLink } from './ip-configurator.ts';
+import { createNetnsManager, monitorOf, type NetnsManager } from './netns-manager.ts';
+import { type NftTool, nftTool } from './nft-tool.ts';
+import { BpfOffloadGuard } from './offload-guard.ts';
+import { isFollowedRoute } from './other-tunnels.ts';
+import { kernelPacketTracer } from './packet-tracer.ts';
+import { createSysctlFiles, type SysctlFiles } from './sysctl-files.ts';
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
 export interface HostDeps {

@@ -8,9 +8,9 @@ import { hash } from 'node:crypto';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../lib/api/host-resource-names.js';
-import type { SharedConfig } from '../../lib/api/router-context.js';
-import { isDockerBridge } from '../../lib/core/containers.js';
+} from '../../lib/api/host-resource-names.ts';
+import type { SharedConfig } from '../../lib/api/router-context.ts';
+import { isDockerBridge } from '../../lib/core/containers.ts';
 
 /** The maximum length of an interface name: IFNAMSIZ minus the terminating NUL. */
 export const MAX_INTERFACE_NAME_LENGTH = 15;

@@ -4,32 +4,32 @@
  */
 
 import { closeSync, constants, openSync } from 'node:fs';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import type { Family, Ip } from '../../lib/core/ip.js';
-import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.js';
-import type { Mac } from '../../lib/core/mac.js';
-import { Errno } from '../../lib/sys/libc.js';
-import { hasErrno } from '../../lib/sys/netlink/netlink.js';
-import { type RouteLookupPorts, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.js';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import type { Family, Ip } from '../../lib/core/ip.ts';
+import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.ts';
+import type { Mac } from '../../lib/core/mac.ts';
+import { Errno } from '../../lib/sys/libc.ts';
+import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
+import { type RouteLookupPorts, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.ts';
 import {
   type InterfaceAddress,
   type NetlinkLink,
   RouteNetlink,
-} from '../../lib/sys/netlink/rtnetlink.js';
-import { BatchedLinkRemover } from './batched-link-remover.js';
-import { syncLanRoutes } from './lan-routes.js';
-import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.js';
+} from '../../lib/sys/netlink/rtnetlink.ts';
+import { BatchedLinkRemover } from './batched-link-remover.ts';
+import { syncLanRoutes } from './lan-routes.ts';
+import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.ts';
 import {
   type LinkSettings,
   type LinkState,
   MAX_BRIDGE_MTU,
   type NetworkConfigChange,
   type RouteState,
-} from './link-state.js';
-import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
-import { readTunnelRoutes } from './other-tunnels.js';
-import { syncOverlayRoutes } from './overlay-routes.js';
-import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.js';
+} from './link-state.ts';
+import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.ts';
+import { readTunnelRoutes } from './other-tunnels.ts';
+import { syncOverlayRoutes } from './overlay-routes.ts';
+import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.ts';
 
 /**
  * Describes a veth pair between a host bridge and a namespace. Both ends are created in the down

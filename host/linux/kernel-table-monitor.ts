@@ -3,8 +3,8 @@
  * entries keep working but new ones fail, which causes intermittent failures that are hard to
  * diagnose.
  */
-import type { Problem } from '../../lib/core/problem.js';
-import { KERNEL_TABLE_FULL } from '../problems.js';
+import type { Problem } from '../../lib/core/problem.ts';
+import { KERNEL_TABLE_FULL } from '../problems.ts';
 
 /**
  * Usage of the neighbour and conntrack tables. A field is null if the kernel does not report it.

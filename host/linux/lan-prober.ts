@@ -1,10 +1,10 @@
 /** Probes IPv4 addresses with ICMP echo and ARP requests, and reads the kernel's ARP cache. */
 import { readFileSync } from 'node:fs';
 import { setTimeout } from 'node:timers/promises';
-import type { Ip } from '../../lib/core/ip.js';
-import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.js';
-import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import type { Ip } from '../../lib/core/ip.ts';
+import { ArpProbeSocket } from '../../lib/sys/ethernet/arp-probe.ts';
+import { IcmpEchoSocket } from '../../lib/sys/icmp-echo.ts';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 export interface LanProber {
   /** Pings the addresses for up to 1.5 seconds, and returns those that replied. */

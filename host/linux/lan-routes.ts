@@ -3,13 +3,13 @@
  * this host sends from its underlay address do not use the table. This way, adding a route does not
  * disconnect an administrator who is logged in from one of those LANs.
  */
-import { LAN_ROUTING_TABLE } from '../../lib/api/host-resource-names.js';
-import type { Cidr } from '../../lib/core/ip.js';
-import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
-import type { RouteState } from './link-state.js';
-import { type NetnsHandle, withNetlink } from './netns-manager.js';
-import { createRoutingRule, NO_SOURCE, readRules, syncPolicyRouting } from './policy-routing.js';
-import { EARLY_PRIORITIES } from './rule-order.js';
+import { LAN_ROUTING_TABLE } from '../../lib/api/host-resource-names.ts';
+import type { Cidr } from '../../lib/core/ip.ts';
+import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.ts';
+import type { RouteState } from './link-state.ts';
+import { type NetnsHandle, withNetlink } from './netns-manager.ts';
+import { createRoutingRule, NO_SOURCE, readRules, syncPolicyRouting } from './policy-routing.ts';
+import { EARLY_PRIORITIES } from './rule-order.ts';
 
 export interface LanRoutingPlan {
   /** The IPv4 routes to install. */

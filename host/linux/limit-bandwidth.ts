@@ -8,16 +8,16 @@
  *
  * Source: tc-tbf(8), tc-mirred(8).
  */
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { Errno } from '../../lib/sys/libc.js';
-import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { Errno } from '../../lib/sys/libc.ts';
+import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
 import {
   redirectIngress,
   setTokenBucket,
   type TbfParameters,
-} from '../../lib/sys/netlink/traffic-control.js';
-import { deriveIfbName } from './interface-names.js';
-import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.js';
+} from '../../lib/sys/netlink/traffic-control.ts';
+import { deriveIfbName } from './interface-names.ts';
+import { type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.ts';
 
 export interface RateLimit {
   readonly bitsPerSecond: number;

@@ -2,7 +2,7 @@
  * Types that describe interfaces and routes, and changes to them. ip-configurator.ts reads the
  * state from the kernel, and applies the changes.
  */
-import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.ts';
 
 /** The largest MTU of a TAP device: 65,535 minus the Ethernet header. */
 export const MAX_BRIDGE_MTU = 65521;

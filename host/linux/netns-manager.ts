@@ -13,15 +13,15 @@ import {
   statSync,
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorCode, isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
-import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.js';
-import { libc } from '../../lib/sys/libc.js';
-import { HostMonitor, ownHostMonitor } from '../../lib/sys/netlink/host-monitor.js';
-import { RouteNetlink, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { withNetns } from '../../lib/sys/netns.js';
-import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.js';
+import { errorCode, isResourceExhaustion, RequestError } from '../../lib/core/errors.ts';
+import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.ts';
+import { libc } from '../../lib/sys/libc.ts';
+import { HostMonitor, ownHostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
+import { RouteNetlink, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { withNetns } from '../../lib/sys/netns.ts';
+import { type KernelTableUsage, parseNeighbourOverflows } from './kernel-table-monitor.ts';
 
 const NAMED_DIRS = ['/run/netns', '/var/run/netns'];
 /**

@@ -8,20 +8,20 @@ import {
   BRIDGE_PORT_NFT_TABLE,
   NFT_TABLE,
   PUBLICATION_NFT_TABLE,
-} from '../../lib/api/host-resource-names.js';
-import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { type Cidr, parseCidr } from '../../lib/core/ip.js';
+} from '../../lib/api/host-resource-names.ts';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { type Cidr, parseCidr } from '../../lib/core/ip.ts';
 import type {
   NftSetElementUpdate,
   NftTableName,
   NftTraceEvent,
-} from '../../lib/core/nftables-types.js';
+} from '../../lib/core/nftables-types.ts';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
-} from '../../lib/sys/netlink/netlink-event-socket.js';
-import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.js';
+} from '../../lib/sys/netlink/netlink-event-socket.ts';
+import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.ts';
 import {
   acceptVerdict,
   counterExpression,
@@ -30,18 +30,18 @@ import {
   matchNetwork,
   matchProtocol,
   NftablesBatch,
-} from '../../lib/sys/netlink/nftables-batch.js';
-import type { NftablesTableChange } from '../../lib/sys/netlink/nftables-events.js';
+} from '../../lib/sys/netlink/nftables-batch.ts';
+import type { NftablesTableChange } from '../../lib/sys/netlink/nftables-events.ts';
 import {
   hashNftablesTable,
   listNftablesChains,
   readNftablesCounters,
   readNftablesRules,
   sumNftablesCounters,
-} from '../../lib/sys/netlink/nftables-listing.js';
-import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.js';
-import { monitorOf, type NetnsHandle, runInsideNetns } from './netns-manager.js';
-import { type ProgramResult, runProgram } from './run-program.js';
+} from '../../lib/sys/netlink/nftables-listing.ts';
+import { NftablesSetClient } from '../../lib/sys/netlink/nftables-set-client.ts';
+import { monitorOf, type NetnsHandle, runInsideNetns } from './netns-manager.ts';
+import { type ProgramResult, runProgram } from './run-program.ts';
 
 const MULTICAST = parseCidr(MULTICAST_NETWORK);
 const IGMP = 2;

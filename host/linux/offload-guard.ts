@@ -11,25 +11,25 @@
  * Source: `virtio_net_hdr_to_skb` in linux/virtio_net.h; `skb_checksum_help` in net/core/dev.c.
  */
 
-import type { Env } from '../../lib/core/env.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import type { Env } from '../../lib/core/env.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
 import {
   IPV4_FRAGMENT_MASK,
   IPV6_OPTION_HEADERS,
   PROTOCOLS_WITHOUT_OFFLOADS,
-} from '../../lib/core/ip.js';
-import { BpfProgram } from '../../lib/sys/bpf/bpf.js';
-import { BpfAssembler, type Register } from '../../lib/sys/bpf/bpf-assembler.js';
-import { readKernelBitOffsets } from '../../lib/sys/bpf/btf.js';
+} from '../../lib/core/ip.ts';
+import { BpfProgram } from '../../lib/sys/bpf/bpf.ts';
+import { BpfAssembler, type Register } from '../../lib/sys/bpf/bpf-assembler.ts';
+import { readKernelBitOffsets } from '../../lib/sys/bpf/btf.ts';
 import {
   attachProgram,
   detachProgram,
   listAttachedPrograms,
   TcVerdict,
-} from '../../lib/sys/netlink/traffic-control.js';
-import { isWeaveBridgePort } from './interface-names.js';
-import type { LinkState } from './link-state.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+} from '../../lib/sys/netlink/traffic-control.ts';
+import { isWeaveBridgePort } from './interface-names.ts';
+import type { LinkState } from './link-state.ts';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 const PROGRAM_NAME = 'weave_offloads';
 

@@ -1,11 +1,11 @@
 /** Reads the routes of other programs' VPNs, which often keep them outside the main table. */
-import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
-import { type Cidr, FAMILIES, networkOf } from '../../lib/core/ip.js';
-import type { RouteChange } from '../../lib/sys/netlink/route-events.js';
-import { BUILTIN_ROUTING_TABLE_IDS, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.js';
-import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { isOwnTable } from './policy-routing.js';
-import { isCatchAll } from './rule-order.js';
+import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.ts';
+import { type Cidr, FAMILIES, networkOf } from '../../lib/core/ip.ts';
+import type { RouteChange } from '../../lib/sys/netlink/route-events.ts';
+import { BUILTIN_ROUTING_TABLE_IDS, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.ts';
+import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { isOwnTable } from './policy-routing.ts';
+import { isCatchAll } from './rule-order.ts';
 
 /** The mark of the packets that carry Tailscale's tunnels. Source: its tsconst/linuxfw.go. */
 export const TAILSCALE_BYPASS_MARK = { value: 0x8_0000, mask: 0xff_0000 };

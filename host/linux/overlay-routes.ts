@@ -16,8 +16,8 @@
  *
  * IPv6 needs only the last rule, because no other network uses the overlay's prefix.
  */
-import { OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE } from '../../lib/api/host-resource-names.js';
-import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.js';
+import { OVERLAY_ROUTING_TABLE, REPLY_ROUTING_TABLE } from '../../lib/api/host-resource-names.ts';
+import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   cidrCovers,
@@ -26,22 +26,22 @@ import {
   isIpv6,
   networkOf,
   toHostCidr,
-} from '../../lib/core/ip.js';
+} from '../../lib/core/ip.ts';
 import {
   type KernelRouteEntry,
   type RoutingRule,
   RT_TABLE_MAIN,
-} from '../../lib/sys/netlink/route-messages.js';
-import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { type NetnsHandle, withNetlink } from './netns-manager.js';
+} from '../../lib/sys/netlink/route-messages.ts';
+import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { type NetnsHandle, withNetlink } from './netns-manager.ts';
 import {
   createRoutingRule,
   hasExactRules,
   NO_SOURCE,
   syncPolicyRouting,
-} from './policy-routing.js';
-import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.js';
-import { listMeshSourcePorts } from './underlay-routes.js';
+} from './policy-routing.ts';
+import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.ts';
+import { listMeshSourcePorts } from './underlay-routes.ts';
 
 export interface OverlayRoutingPlan {
   /** The name of the overlay bridge. */

@@ -1,10 +1,10 @@
 /** Injects packets into the firewall and collects the kernel's trace events for them. */
 import { setImmediate } from 'node:timers/promises';
-import type { NftTraceEvent } from '../../lib/core/nftables-types.js';
-import type { BpfProgram } from '../../lib/sys/bpf/bpf.js';
-import { loadIngressInjector, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.js';
-import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import type { NftTraceEvent } from '../../lib/core/nftables-types.ts';
+import type { BpfProgram } from '../../lib/sys/bpf/bpf.ts';
+import { loadIngressInjector, sendRawIpPacket } from '../../lib/sys/ethernet/inject-packet.ts';
+import { NftablesTraceReader } from '../../lib/sys/netlink/nftables-trace-reader.ts';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 /**
  * How long to wait for more trace events. They normally arrive immediately, but a busy kernel may

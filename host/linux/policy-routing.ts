@@ -17,7 +17,7 @@ import {
   REPLY_ROUTING_TABLE,
   ROUTING_RULE_PROTOCOL_ID,
   UNDERLAY_ROUTING_TABLE,
-} from '../../lib/api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -26,17 +26,17 @@ import {
   type Ip,
   ipFamily,
   parseCidr,
-} from '../../lib/core/ip.js';
-import { Errno } from '../../lib/sys/libc.js';
-import { hasErrno } from '../../lib/sys/netlink/netlink.js';
+} from '../../lib/core/ip.ts';
+import { Errno } from '../../lib/sys/libc.ts';
+import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
 import {
   type KernelRouteEntry,
   type RoutingRule,
   RT_TABLE_MAIN,
-} from '../../lib/sys/netlink/route-messages.js';
-import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { type NetnsHandle, withNetlink } from './netns-manager.js';
-import { EARLY_PRIORITIES, hasEarlyPriority, planEarlyRules } from './rule-order.js';
+} from '../../lib/sys/netlink/route-messages.ts';
+import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { type NetnsHandle, withNetlink } from './netns-manager.ts';
+import { EARLY_PRIORITIES, hasEarlyPriority, planEarlyRules } from './rule-order.ts';
 
 /** The routing tables of each purpose. rule-order.ts explains the order of the rules. */
 const ROUTING_TABLES = {

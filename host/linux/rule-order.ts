@@ -14,7 +14,7 @@
  * it would then take. So the early rules stand as late as they can, and move when a rule gets ahead
  * of them. Source: `fib_default_rule_pref` in net/core/fib_rules.c, wg-quick(8).
  */
-import type { RoutingRule } from '../../lib/sys/netlink/route-messages.js';
+import type { RoutingRule } from '../../lib/sys/netlink/route-messages.ts';
 
 /** An early rule moves in steps of this size, so the remainder of its priority is its slot. */
 const BLOCK = 20;

@@ -2,9 +2,9 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { closeSync } from 'node:fs';
-import { WeaveError } from '../../lib/core/errors.js';
-import { openMemoryFile } from '../../lib/sys/memory-file.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { openMemoryFile } from '../../lib/sys/memory-file.ts';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 export interface ProgramResult {
   readonly exitCode: number;

@@ -4,12 +4,12 @@
  */
 
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
-import type { Env } from '../../lib/core/env.js';
-import { errorCode } from '../../lib/core/errors.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
-import { RateLimitedLog } from '../../lib/core/log.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.js';
+import type { Env } from '../../lib/core/env.ts';
+import { errorCode } from '../../lib/core/errors.ts';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { RateLimitedLog } from '../../lib/core/log.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 /**
  * Returns the last component of a sysctl path, for example `accept_ra` for

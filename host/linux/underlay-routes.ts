@@ -9,7 +9,7 @@ import {
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   UNDERLAY_ROUTING_TABLE,
-} from '../../lib/api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.ts';
 import {
   type Cidr,
   cidrContains,
@@ -21,25 +21,25 @@ import {
   ipFamily,
   isLinkLocal,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import { MAX_LANES } from '../../lib/core/limits.js';
-import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.js';
+} from '../../lib/core/ip.ts';
+import { MAX_LANES } from '../../lib/core/limits.ts';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.ts';
 import {
   BUILTIN_ROUTING_TABLE_IDS,
   type KernelRouteEntry,
   type PortRange,
   type RoutingRule,
-} from '../../lib/sys/netlink/route-messages.js';
-import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { type NetnsHandle, withNetlink } from './netns-manager.js';
+} from '../../lib/sys/netlink/route-messages.ts';
+import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { type NetnsHandle, withNetlink } from './netns-manager.ts';
 import {
   ANY_ADDRESS,
   createRoutingRule,
   isOwnTable,
   syncPolicyRouting,
   uniqueByDestination,
-} from './policy-routing.js';
-import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.js';
+} from './policy-routing.ts';
+import { EARLY_PRIORITIES, LATE_PRIORITIES, skipEarlyRules } from './rule-order.ts';
 
 /**
  * The number of consecutive priorities that the underlay routing rules occupy. The rules that match

@@ -1,10 +1,10 @@
 /** What a feature gives the reconciler. features/README.md has an example. */
-import type { NftTableName } from '../../lib/core/nftables-types.js';
-import type { HostTopic } from '../../lib/sys/netlink/host-monitor.js';
-import type { BootProtection } from '../boot/boot-rules.js';
-import type { FlushGuardRule } from '../firewall/flush-guard.js';
-import type { NftTableSpec } from '../firewall/nft-table-spec.js';
-import type { PolicyRoutingSpec } from '../linux/policy-routing.js';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
+import type { HostTopic } from '../../lib/sys/netlink/host-monitor.ts';
+import type { BootProtection } from '../boot/boot-rules.ts';
+import type { FlushGuardRule } from '../firewall/flush-guard.ts';
+import type { NftTableSpec } from '../firewall/nft-table-spec.ts';
+import type { PolicyRoutingSpec } from '../linux/policy-routing.ts';
 
 /** Everything that a feature wants in the kernel. What it leaves out is removed. */
 export interface KernelPlan {

@@ -3,18 +3,18 @@
  * from the last plan, and are not watched closely while that plan has none.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { NftTableName } from '../../lib/core/nftables-types.js';
-import type { ManagedNftTables, NftTableManager } from '../firewall/nft-table-manager.js';
-import { isEmptyTable, NFT_TABLE_RENDERER, type NftTableSpec } from '../firewall/nft-table-spec.js';
-import type { HostDeps } from '../linux/host-deps.js';
-import { withNetlink } from '../linux/netns-manager.js';
+import type { NftTableName } from '../../lib/core/nftables-types.ts';
+import type { ManagedNftTables, NftTableManager } from '../firewall/nft-table-manager.ts';
+import { isEmptyTable, NFT_TABLE_RENDERER, type NftTableSpec } from '../firewall/nft-table-spec.ts';
+import type { HostDeps } from '../linux/host-deps.ts';
+import { withNetlink } from '../linux/netns-manager.ts';
 import {
   type PolicyRoutingSpec,
   removePolicyRouting,
   syncPolicyRouting,
-} from '../linux/policy-routing.js';
-import type { HostRouteManager } from '../routes/host-route-manager.js';
-import type { KernelPlan, Planner } from './kernel-plan.js';
+} from '../linux/policy-routing.ts';
+import type { HostRouteManager } from '../routes/host-route-manager.ts';
+import type { KernelPlan, Planner } from './kernel-plan.ts';
 
 export interface PlanWriterDeps extends HostDeps {
   readonly nftTables: NftTableManager;

@@ -7,18 +7,18 @@
  *   a change ─▶ guard ─▶ plan ─▶ guard ─▶ sysctls, routes, tables ─▶ guard ─▶ onApplied
  */
 import { isDeepStrictEqual } from 'node:util';
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../../lib/core/problems.js';
-import type { BootProtector } from '../boot/boot-protector.js';
-import type { BootProtection } from '../boot/boot-rules.js';
-import type { NftWaiter } from '../firewall/nft-rule-enforcer.js';
-import { SYNC_TIMEOUT_MS } from '../firewall/nft-table-manager.js';
-import { type KernelPlan, lastAppliedPlan, type Planner, type PlanState } from './kernel-plan.js';
-import { PlanWriter, type PlanWriterDeps } from './plan-writer.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { PROTECTION_FAILED } from '../../lib/core/problems.ts';
+import type { BootProtector } from '../boot/boot-protector.ts';
+import type { BootProtection } from '../boot/boot-rules.ts';
+import type { NftWaiter } from '../firewall/nft-rule-enforcer.ts';
+import { SYNC_TIMEOUT_MS } from '../firewall/nft-table-manager.ts';
+import { type KernelPlan, lastAppliedPlan, type Planner, type PlanState } from './kernel-plan.ts';
+import { PlanWriter, type PlanWriterDeps } from './plan-writer.ts';
 
 export interface ReconcilerDeps extends PlanWriterDeps {
   readonly bootProtector: Pick<BootProtector, 'register'>;

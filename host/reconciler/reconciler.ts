@@ -2,9 +2,9 @@
  * Puts the features' plans into the kernel, and keeps them there. A plan is computed when one of its
  * inputs changes, so an idle router computes none. What is in the kernel outlives the router.
  */
-import type { Scope } from '../../lib/core/scope.js';
-import type { KernelPlan, Planner } from './kernel-plan.js';
-import { ReconciledPlan, type ReconcilerDeps } from './reconciled-plan.js';
+import type { Scope } from '../../lib/core/scope.ts';
+import type { KernelPlan, Planner } from './kernel-plan.ts';
+import { ReconciledPlan, type ReconcilerDeps } from './reconciled-plan.ts';
 
 type AnyPlan = Pick<ReconciledPlan<KernelPlan>, 'name' | 'poll' | 'commit' | 'sweep' | 'stop'>;
 

@@ -10,16 +10,16 @@ import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
   parseInterfaceCidr,
-} from '../../lib/core/cidr-validation.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.js';
-import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import { sh } from '../../lib/core/shell.js';
-import type { Bridge } from '../bridge/bridge.js';
-import { buildNeighbourSysctls } from '../bridge/sysctls.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import type { LinkState } from '../linux/link-state.js';
-import { OVERLAY_SHADOWED } from '../problems.js';
+} from '../../lib/core/cidr-validation.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.ts';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { Bridge } from '../bridge/bridge.ts';
+import { buildNeighbourSysctls } from '../bridge/sysctls.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import type { LinkState } from '../linux/link-state.ts';
+import { OVERLAY_SHADOWED } from '../problems.ts';
 
 /**
  * Maximum number of overlay addresses that the host may have. Each address adds firewall rules to

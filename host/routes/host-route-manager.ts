@@ -1,8 +1,8 @@
 /** Detects and mitigates routing conflicts between the overlay and the host's other networks. */
 
 import { LRUCache } from 'lru-cache';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import type { WatchedOperation } from '../../lib/core/health-tracker.js';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
+import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
 import {
   type Cidr,
   cidrContains,
@@ -12,16 +12,16 @@ import {
   type Ip,
   networkOf,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { isDefaultRoute, type RouteState } from '../linux/link-state.js';
-import { withNetlink } from '../linux/netns-manager.js';
-import { moveEarlyRules, syncContainerRoutes } from '../linux/policy-routing.js';
-import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.js';
+} from '../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { isDefaultRoute, type RouteState } from '../linux/link-state.ts';
+import { withNetlink } from '../linux/netns-manager.ts';
+import { moveEarlyRules, syncContainerRoutes } from '../linux/policy-routing.ts';
+import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.ts';
 import {
   describeAddressConflicts,
   describeIpRulesShadowingOverlay,
@@ -29,7 +29,7 @@ import {
   describeRoutesShadowingOverlay,
   findConflictWithSupernetRoute,
   findSubnetConflict,
-} from './route-conflicts.js';
+} from './route-conflicts.ts';
 
 /** Route checks are disabled on hosts with more routes than this, such as Internet routers. */
 const MAX_ROUTES = 20_000;

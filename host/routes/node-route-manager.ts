@@ -11,7 +11,7 @@
 import {
   NODE_DETOUR_ROUTING_TABLE,
   NODE_ROUTING_TABLE,
-} from '../../lib/api/host-resource-names.js';
+} from '../../lib/api/host-resource-names.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,17 +23,17 @@ import {
   networkOf,
   parseCidr,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.js';
-import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { NODE_MARKS } from '../firewall/layout.js';
-import type { RoutedNodes } from '../firewall/node-traffic-rules.js';
-import type { HostNetworkContext } from '../linux/host-deps.js';
-import { NODE_VETH } from '../linux/interface-names.js';
-import { withNetlink } from '../linux/netns-manager.js';
-import { isVpnTunnel, readTunnelRoutes } from '../linux/other-tunnels.js';
-import { createRoutingRule, syncPolicyRouting } from '../linux/policy-routing.js';
-import { EARLY_PRIORITIES } from '../linux/rule-order.js';
+} from '../../lib/core/ip.ts';
+import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.ts';
+import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { NODE_MARKS } from '../firewall/layout.ts';
+import type { RoutedNodes } from '../firewall/node-traffic-rules.ts';
+import type { HostNetworkContext } from '../linux/host-deps.ts';
+import { NODE_VETH } from '../linux/interface-names.ts';
+import { withNetlink } from '../linux/netns-manager.ts';
+import { isVpnTunnel, readTunnelRoutes } from '../linux/other-tunnels.ts';
+import { createRoutingRule, syncPolicyRouting } from '../linux/policy-routing.ts';
+import { EARLY_PRIORITIES } from '../linux/rule-order.ts';
 
 export interface NodeRoute {
   readonly address: Ip;

@@ -10,12 +10,12 @@ import {
   type Ip,
   isIpv6,
   networkOf,
-} from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.js';
-import { isSpecificRoute } from '../linux/other-tunnels.js';
-import { OVERLAY_SHADOWED } from '../problems.js';
+} from '../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { formatRouteDestination, isDefaultRoute, type RouteState } from '../linux/link-state.ts';
+import { isSpecificRoute } from '../linux/other-tunnels.ts';
+import { OVERLAY_SHADOWED } from '../problems.ts';
 
 /** Maximum number of conflicting routes to report for each network. */
 const MAX_SHOWN = 5;

@@ -9,19 +9,19 @@
  * - It is outside the network's allocation range.
  * Source: spec/weave-net-2/ipam.md 1, 4.4.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../allocator-types.js';
-import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
-import type { ClaimView } from '../peers/range-claim-table.js';
-import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import { ANONYMOUS_OWNER_ID, type IpamSnapshot, type RingState } from '../allocator-types.ts';
+import { MAX_RING_ENTRIES } from '../peers/message-codec.ts';
+import type { ClaimView } from '../peers/range-claim-table.ts';
+import { UnresolvedRingConflicts } from '../peers/unresolved-conflicts.ts';
 import {
   MAX_RING_ENTRY_VERSION,
   Ring,
   type RingView,
   TAKEOVER_VERSION_INCREMENT,
-} from '../ring/ring.js';
+} from '../ring/ring.ts';
 import {
   type AddressRange,
   intersectRanges,
@@ -30,12 +30,12 @@ import {
   rangeContains,
   rangeSize,
   rangesOverlap,
-} from '../space/address-range.js';
-import { AllocationTable } from '../space/allocation-table.js';
-import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
-import type { UnmanagedAddresses } from '../space/unmanaged-addresses.js';
-import type { IpamTuning } from '../tuning.js';
-import { findBlock, nextBlockSize } from './blocks.js';
+} from '../space/address-range.ts';
+import { AllocationTable } from '../space/allocation-table.ts';
+import { LocalAddressSpace, subtractRanges } from '../space/local-address-space.ts';
+import type { UnmanagedAddresses } from '../space/unmanaged-addresses.ts';
+import type { IpamTuning } from '../tuning.ts';
+import { findBlock, nextBlockSize } from './blocks.ts';
 
 /** The highest version at which an entry is donated. It leaves room to take the entry back. */
 const MAX_DONATED_VERSION = MAX_RING_ENTRY_VERSION - 16 * TAKEOVER_VERSION_INCREMENT;

@@ -2,16 +2,16 @@
  * Decides how much address space a host receives at a time, from whom, and which addresses. See
  * "Blocks" in ../README.md.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { RingView } from '../ring/ring.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { RingView } from '../ring/ring.ts';
 import {
   type AddressRange,
   intersectRanges,
   MIN_SUBNET_ADDRESSES,
   powerBelow,
   rangeSize,
-} from '../space/address-range.js';
+} from '../space/address-range.ts';
 
 const MAX_FIRST_BLOCK_SIZE = 256;
 const MAX_BLOCK_SIZE = 1024;

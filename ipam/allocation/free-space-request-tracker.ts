@@ -7,10 +7,10 @@
  * therefore resent with exponential backoff, from 500 ms up to IPAM_TICK_INTERVAL_MS.
  */
 
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
-import { IPAM_TICK_INTERVAL_MS } from '../tuning.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type AddressRange, formatRangeAsCidr } from '../space/address-range.ts';
+import { IPAM_TICK_INTERVAL_MS } from '../tuning.ts';
 
 const REPEAT_BACKOFF = { firstMs: 500, maxMs: IPAM_TICK_INTERVAL_MS };
 

@@ -10,23 +10,23 @@ import {
   formatIpv4Cidr,
   type Ipv4,
   type NumericIpv4Cidr,
-} from '../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { AllocationPauseTracker } from '../allocation-pause-tracker.js';
+} from '../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { AllocationPauseTracker } from '../allocation-pause-tracker.ts';
 import {
   type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
   type ClaimAddressRequest,
   type IpamRequestId,
   type IpamResult,
-} from '../allocator-types.js';
-import type { InitialRingConsensus } from '../peers/initial-ring-consensus.js';
-import type { LocalRanges } from '../peers/local-ranges.js';
-import { encodeIpamUnicast } from '../peers/message-codec.js';
-import type { IpamPeerTable } from '../peers/peer-table.js';
-import type { RangeHandshakeManager } from '../peers/range-handshake.js';
+} from '../allocator-types.ts';
+import type { InitialRingConsensus } from '../peers/initial-ring-consensus.ts';
+import type { LocalRanges } from '../peers/local-ranges.ts';
+import { encodeIpamUnicast } from '../peers/message-codec.ts';
+import type { IpamPeerTable } from '../peers/peer-table.ts';
+import type { RangeHandshakeManager } from '../peers/range-handshake.ts';
 import {
   type AddressRange,
   cidrToHostRange,
@@ -36,18 +36,18 @@ import {
   isSameRange,
   rangeSize,
   rangesOverlap,
-} from '../space/address-range.js';
-import { isAddressInRanges } from '../space/local-address-space.js';
-import { IPAM_TICK_INTERVAL_MS, type IpamTuning } from '../tuning.js';
-import type { AllocationState } from './allocation-state.js';
+} from '../space/address-range.ts';
+import { isAddressInRanges } from '../space/local-address-space.ts';
+import { IPAM_TICK_INTERVAL_MS, type IpamTuning } from '../tuning.ts';
+import type { AllocationState } from './allocation-state.ts';
 import {
   findLegacyRequestRange,
   findPeersWithSurplus,
   findSpareDonors,
   nextBlockSize,
   reserveSize,
-} from './blocks.js';
-import { FreeSpaceRequestTracker } from './free-space-request-tracker.js';
+} from './blocks.ts';
+import { FreeSpaceRequestTracker } from './free-space-request-tracker.ts';
 
 const MAX_REQUESTS = 20_000;
 /**

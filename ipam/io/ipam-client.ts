@@ -6,20 +6,20 @@
  * It accepts both IPv4 and derived IPv6 addresses. The state machine only sees the IPv4 addresses.
  */
 import { strict as assert } from 'node:assert';
-import { assertAssignableAddress } from '../../lib/core/cidr-validation.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { errorCode, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import type { Mac } from '../../lib/core/mac.js';
+import { assertAssignableAddress } from '../../lib/core/cidr-validation.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorCode, RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import type { Mac } from '../../lib/core/mac.ts';
 import {
   formatIpv4,
   fromNumericIpv4Cidr,
   toIpv4,
   toIpv4Cidr,
-} from '../../lib/core/numeric-ipv4.js';
-import { formatProblem, type Problem } from '../../lib/core/problem.js';
-import type { IpamStateMachine } from '../allocator.js';
+} from '../../lib/core/numeric-ipv4.ts';
+import { formatProblem, type Problem } from '../../lib/core/problem.ts';
+import type { IpamStateMachine } from '../allocator.ts';
 import {
   type AllocateAddressRequest,
   ANONYMOUS_OWNER_ID,
@@ -31,8 +31,8 @@ import {
   type PeerRemovalOptions,
   type RangeState,
   type RangeVerdict,
-} from '../allocator-types.js';
-import type { IpamAnswer, IpamRunner } from './ipam-runner.js';
+} from '../allocator-types.ts';
+import type { IpamAnswer, IpamRunner } from './ipam-runner.ts';
 
 /** Advice that follows the allocator's error message, whose wording is that of Weave Net 2. */
 const UNREACHABLE_OWNER_ADVICE =

@@ -9,13 +9,13 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.js';
-import type { IpamStateMachine } from '../allocator.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.ts';
+import type { IpamStateMachine } from '../allocator.ts';
 import type {
   AddressInPeerRangeStatus,
   ExistingAllocation,
@@ -24,11 +24,11 @@ import type {
   IpamResult,
   IpamSnapshot,
   IpamStateDelta,
-} from '../allocator-types.js';
-import { ALLOCATION_UNSAVED } from '../problems.js';
-import { mergeIpamChanges } from '../snapshot.js';
-import { PersistedStateGossipChannel } from './persisted-state-gossip.js';
-import { type ClockReadings, detectStall } from './stall-detection.js';
+} from '../allocator-types.ts';
+import { ALLOCATION_UNSAVED } from '../problems.ts';
+import { mergeIpamChanges } from '../snapshot.ts';
+import { PersistedStateGossipChannel } from './persisted-state-gossip.ts';
+import { type ClockReadings, detectStall } from './stall-detection.ts';
 
 /** Maximum duration of a single timer. Longer waits are split into several timers. */
 const MAX_SLEEP_MS = 24 * 3600 * 1000;

@@ -3,9 +3,9 @@
  * at send time, possibly while a disk write is in progress. In that case the last persisted state
  * is sent instead, so that peers never depend on a change that a power failure could undo.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/gossip-channel.js';
-import { RelayedIpamBroadcast } from '../ring-gossip.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/gossip-channel.ts';
+import { RelayedIpamBroadcast } from '../ring-gossip.ts';
 
 export class PersistedStateGossipChannel implements GossipChannel {
   readonly digestSync: DigestSyncState | undefined;

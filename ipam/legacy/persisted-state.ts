@@ -3,12 +3,12 @@
  * database file itself is read by router/state/legacy/.
  * Source: spec/weave-net-2/ipam.md 11, appendix B.
  */
-import { DecodeError } from '../../lib/core/errors.js';
-import { GobDecoder, gob } from '../../lib/core/gob/index.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
-import type { IpamSnapshot, RingState } from '../allocator-types.js';
-import { checkCount } from '../peers/message-codec.js';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { GobDecoder, gob } from '../../lib/core/gob/index.ts';
+import type { Ipv4, NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.ts';
+import type { IpamSnapshot, RingState } from '../allocator-types.ts';
+import { checkCount } from '../peers/message-codec.ts';
 
 /**
  * Maximum number of workloads to decode from the stored allocations. The limit is far above what

@@ -7,8 +7,8 @@
  * wait for those peers. The list applies only to the donated range, because the recipient's other
  * ranges may have been loaded from outdated state on disk.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type AddressRange, rangesOverlap } from '../space/address-range.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type AddressRange, rangesOverlap } from '../space/address-range.ts';
 
 export class ConfirmedDonation {
   /**

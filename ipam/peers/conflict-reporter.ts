@@ -1,12 +1,12 @@
 /** Logs and counts ring conflicts and rejected rings, and records those that remain unresolved. */
-import { ProtocolError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { RingView } from '../ring/ring.js';
-import { type AddressRange, formatRangeAsCidr } from '../space/address-range.js';
-import type { IpamPeerTable } from './peer-table.js';
-import type { ResolvedRingConflict, RingMergePlan } from './plan-ring-merge.js';
-import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { RingView } from '../ring/ring.ts';
+import { type AddressRange, formatRangeAsCidr } from '../space/address-range.ts';
+import type { IpamPeerTable } from './peer-table.ts';
+import type { ResolvedRingConflict, RingMergePlan } from './plan-ring-merge.ts';
+import type { UnresolvedRingConflicts } from './unresolved-conflicts.ts';
 
 export interface RingConflictReporterDeps {
   readonly ring: RingView;

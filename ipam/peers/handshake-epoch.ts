@@ -2,9 +2,9 @@
  * The local epoch: the random challenge that a peer must echo to confirm the local ranges. Renewals
  * are rate-limited, because two peers with a persistent conflict would otherwise flood each other.
  */
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { Random } from '../../lib/core/random.js';
-import { HANDSHAKE_BACKOFF } from './range-handshake-state.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { HANDSHAKE_BACKOFF } from './range-handshake-state.ts';
 
 /** The backoff between renewals is reset if there has been none for this long. */
 const QUIET_MS = 10_000;

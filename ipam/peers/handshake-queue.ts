@@ -3,8 +3,8 @@
  * Each message must be signed and triggers a reply, so sending to thousands of peers at the same
  * time would block the event loop.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamTuning } from '../tuning.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamTuning } from '../tuning.ts';
 
 export type HandshakePace = Pick<IpamTuning, 'handshakeBatchSize' | 'handshakeBatchMs'>;
 

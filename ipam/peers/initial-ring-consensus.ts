@@ -8,12 +8,12 @@
  * quorums, but two groups can still divide the range independently if they expect too few peers.
  * Source: spec/weave-net-2/ipam.md 9.3, 9.5, 9.6.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { IpamOptions } from '../allocator-types.js';
-import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.js';
-import { decodeIpamState, encodePaxosVotes } from './message-codec.js';
-import type { IpamPeerTable } from './peer-table.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { IpamOptions } from '../allocator-types.ts';
+import { MAX_PAXOS_VOTERS, PaxosNode, type PaxosNodeEntry } from '../ring/paxos.ts';
+import { decodeIpamState, encodePaxosVotes } from './message-codec.ts';
+import type { IpamPeerTable } from './peer-table.ts';
 
 export interface InitialRingConsensusDeps {
   readonly peers: IpamPeerTable;

@@ -2,16 +2,16 @@
  * Presents the local allocation state as other peers are told it, and numbers the claims and
  * handshake messages that carry it.
  */
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../allocator-types.js';
-import { RING_DISCARD_SCORE_WEIGHTS } from '../ring/choose-ring.js';
-import type { RingView } from '../ring/ring.js';
-import { type AddressRange, isSameRange } from '../space/address-range.js';
-import type { AllocationTable } from '../space/allocation-table.js';
-import { type LocalAddressSpace, subtractRanges } from '../space/local-address-space.js';
-import type { RangeClaim } from './message-codec.js';
-import type { UnresolvedRingConflicts } from './unresolved-conflicts.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { EXPOSED_HOST_OWNER_ID, type IpamMeshView } from '../allocator-types.ts';
+import { RING_DISCARD_SCORE_WEIGHTS } from '../ring/choose-ring.ts';
+import type { RingView } from '../ring/ring.ts';
+import { type AddressRange, isSameRange } from '../space/address-range.ts';
+import type { AllocationTable } from '../space/allocation-table.ts';
+import { type LocalAddressSpace, subtractRanges } from '../space/local-address-space.ts';
+import type { RangeClaim } from './message-codec.ts';
+import type { UnresolvedRingConflicts } from './unresolved-conflicts.ts';
 
 /** The parts of `AllocationState` that peers are told about. */
 interface LocalState {

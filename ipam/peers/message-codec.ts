@@ -8,23 +8,23 @@
  *
  * Weave Net 2 hangs on an unknown unicast type, so handshakes are only sent to known v3 peers.
  */
-import { concatBytes } from '../../lib/core/bytes.js';
-import { SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../lib/core/errors.js';
+import { concatBytes } from '../../lib/core/bytes.ts';
+import { SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
 import {
   createGobValueDecoder,
   GobDecoder,
   GobEncoder,
   gob,
   type ValueOf,
-} from '../../lib/core/gob/index.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
-import { parseReasonCode, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
-import type { RingEntry, RingState } from '../allocator-types.js';
-import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../ring/paxos.js';
-import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/address-range.js';
+} from '../../lib/core/gob/index.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.ts';
+import { parseReasonCode, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.ts';
+import type { RingEntry, RingState } from '../allocator-types.ts';
+import { MAX_PAXOS_VOTERS, type PaxosNodeEntry, type PaxosProposalId } from '../ring/paxos.ts';
+import { type AddressRange, IPV4_ADDRESS_COUNT } from '../space/address-range.ts';
 
 /**
  * Maximum number of IPAM ring entries, far more than a network of MAX_PEERS peers needs. A full

@@ -2,25 +2,25 @@
  * Encodes the local IPAM state, and queues the messages that carry it to peers.
  * Source: spec/weave-net-2/ipam.md 8.
  */
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { PaxosNodeEntry } from '../ring/paxos.js';
-import type { IpamTuning } from '../tuning.js';
-import { type HandshakePace, isLargeNetwork } from './handshake-queue.js';
-import type { InitialRingConsensus } from './initial-ring-consensus.js';
-import type { LocalRanges } from './local-ranges.js';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { PaxosNodeEntry } from '../ring/paxos.ts';
+import type { IpamTuning } from '../tuning.ts';
+import { type HandshakePace, isLargeNetwork } from './handshake-queue.ts';
+import type { InitialRingConsensus } from './initial-ring-consensus.ts';
+import type { LocalRanges } from './local-ranges.ts';
 import {
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
   type RangeHandshakeMessage,
   type TakeoverMessage,
-} from './message-codec.js';
-import type { IpamSignatures } from './message-signatures.js';
-import type { IpamPeerTable } from './peer-table.js';
-import type { ClaimView } from './range-claim-table.js';
+} from './message-codec.ts';
+import type { IpamSignatures } from './message-signatures.ts';
+import type { IpamPeerTable } from './peer-table.ts';
+import type { ClaimView } from './range-claim-table.ts';
 
 export interface IpamMessageSenderDeps {
   readonly localRanges: Pick<LocalRanges, 'localPeer' | 'ring' | 'updateClaim'>;

@@ -11,16 +11,16 @@
  *   each range    first address u32 ‖ last address u32
  *   handshake     signer ‖ receiver ‖ the message bytes after the signature
  */
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { isSignedBy } from '../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { IpamDeps } from '../allocator-types.js';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { IpamDeps } from '../allocator-types.ts';
 import {
   HANDSHAKE_SIGNATURE_OFFSETS,
   type RangeClaim,
   type SignedRangeClaim,
-} from './message-codec.js';
+} from './message-codec.ts';
 
 /**
  * Token bucket that limits signature verifications to 1,000 per second. It allows a burst of

@@ -1,7 +1,7 @@
 /** Counts the votes that decide who keeps an address range that two peers claim. */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PeerHandshakeView } from './range-handshake-state.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PeerHandshakeView } from './range-handshake-state.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
 
 /**
  * How long to wait for more peers to reconnect after one peer has connected, because peers tend to

@@ -2,9 +2,9 @@
  * Tracks what the allocator knows about other peers: their nicknames, which of them are v3 peers,
  * how long range owners have been absent, which are revoked, and the automatic takeover delay.
  */
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { IpamMembershipView, IpamMeshView, IpamOptions } from '../allocator-types.js';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamMembershipView, IpamMeshView, IpamOptions } from '../allocator-types.ts';
 
 /**
  * Minimum delay before an unreachable peer's ranges are taken over automatically. The delay must be

@@ -3,22 +3,22 @@
  * the entries that the peers' claims contradict, merges the rest (ring/ring-merge.ts), and returns
  * the consequences. ring-gossip.ts applies them.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { RingEntry, RingState } from '../allocator-types.js';
-import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, type RingView } from '../ring/ring.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { RingEntry, RingState } from '../allocator-types.ts';
+import { findOwnerInRing, PEER_LEAVE_VERSION_INCREMENT, type RingView } from '../ring/ring.ts';
 import {
   breakTieByFreeAddressCount,
   mergeRings,
   type RingConflict,
   type RingConflictResolution,
-} from '../ring/ring-merge.js';
-import type { LocalAddressSpace } from '../space/local-address-space.js';
-import type { IpamTuning } from '../tuning.js';
-import { MAX_RING_ENTRIES } from './message-codec.js';
-import { type OwnershipSupport, tallySupport } from './ownership-votes.js';
-import { createTransferCheck, isClaimedBy, type ProposedTransfer } from './range-claim-checks.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
-import type { PeerRange } from './range-transfer-ledger.js';
+} from '../ring/ring-merge.ts';
+import type { LocalAddressSpace } from '../space/local-address-space.ts';
+import type { IpamTuning } from '../tuning.ts';
+import { MAX_RING_ENTRIES } from './message-codec.ts';
+import { type OwnershipSupport, tallySupport } from './ownership-votes.ts';
+import { createTransferCheck, isClaimedBy, type ProposedTransfer } from './range-claim-checks.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
+import type { PeerRange } from './range-transfer-ledger.ts';
 
 export interface RingMergeInputs {
   readonly evidence: RangeEvidence;

@@ -1,10 +1,10 @@
 /** Decides whether to confirm a peer's range claim, and whether to believe a change of owner. */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { isSameRange } from '../space/address-range.js';
-import { subtractRanges } from '../space/local-address-space.js';
-import { RangeSet } from '../space/range-set.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { isSameRange } from '../space/address-range.ts';
+import { subtractRanges } from '../space/local-address-space.ts';
+import { RangeSet } from '../space/range-set.ts';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
 
 /**
  * Checks a peer's claim against the local ranges. Returns false if they overlap, or if the two

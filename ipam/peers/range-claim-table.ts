@@ -4,16 +4,16 @@
  * range-claim-checks.ts. Only `RangeHandshakeManager` changes it, and all other code gets a
  * `ClaimView`.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   type AddressRange,
   isSameRange,
   rangeSize,
   rangesOverlap,
-} from '../space/address-range.js';
-import { RangeSet } from '../space/range-set.js';
-import type { AddressWithOwnerId, RangeClaim, RangeHandshakeMessage } from './message-codec.js';
-import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
+} from '../space/address-range.ts';
+import { RangeSet } from '../space/range-set.ts';
+import type { AddressWithOwnerId, RangeClaim, RangeHandshakeMessage } from './message-codec.ts';
+import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.ts';
 
 const MAX_LEGACY_RINGS = 256;
 /** Maximum total number of ranges and addresses stored for all peers. */

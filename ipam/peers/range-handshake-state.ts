@@ -9,8 +9,8 @@
  *       │                   v                    │
  *       └─ unconfirmed ─ confirmed <─────────────┘
  */
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { RangeHandshakeMessage } from './message-codec.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { RangeHandshakeMessage } from './message-codec.ts';
 
 export const HANDSHAKE_BACKOFF = { firstMs: 50, maxMs: 2_000 };
 /**

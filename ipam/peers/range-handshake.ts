@@ -23,42 +23,42 @@
  * `PeerHandshake` and `TransferLedger`, which other code reads through `RangeEvidence`.
  */
 
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { RingState } from '../allocator-types.js';
-import { findOwnerInRing } from '../ring/ring.js';
-import { type AddressRange, isSameRange } from '../space/address-range.js';
-import type { IpamTuning } from '../tuning.js';
-import { ConfirmedDonation } from './confirmed-donation.js';
-import type { RingConflictReporter } from './conflict-reporter.js';
-import { HandshakeEpoch } from './handshake-epoch.js';
-import { HandshakeQueue, isLargeNetwork } from './handshake-queue.js';
-import type { LocalRanges } from './local-ranges.js';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { RingState } from '../allocator-types.ts';
+import { findOwnerInRing } from '../ring/ring.ts';
+import { type AddressRange, isSameRange } from '../space/address-range.ts';
+import type { IpamTuning } from '../tuning.ts';
+import { ConfirmedDonation } from './confirmed-donation.ts';
+import type { RingConflictReporter } from './conflict-reporter.ts';
+import { HandshakeEpoch } from './handshake-epoch.ts';
+import { HandshakeQueue, isLargeNetwork } from './handshake-queue.ts';
+import type { LocalRanges } from './local-ranges.ts';
 import {
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeClaim,
   type RangeHandshakeMessage,
-} from './message-codec.js';
-import type { IpamMessageSender } from './message-sender.js';
-import { hasVoted, tallySupport } from './ownership-votes.js';
-import type { RingMergePlan } from './plan-ring-merge.js';
-import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.js';
-import type { ClaimTable } from './range-claim-table.js';
+} from './message-codec.ts';
+import type { IpamMessageSender } from './message-sender.ts';
+import { hasVoted, tallySupport } from './ownership-votes.ts';
+import type { RingMergePlan } from './plan-ring-merge.ts';
+import { isConfirmable, isConsistent, matchesRing } from './range-claim-checks.ts';
+import type { ClaimTable } from './range-claim-table.ts';
 import {
   decideNextState,
   HANDSHAKE_BACKOFF,
   type HandshakeEvent,
   PeerHandshake,
-} from './range-handshake-state.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
-import { type PeerRange, TransferLedger } from './range-transfer-ledger.js';
+} from './range-handshake-state.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
+import { type PeerRange, TransferLedger } from './range-transfer-ledger.ts';
 import {
   type AddressUsedByPeer,
   RemoteAddressUsageTracker,
-} from './remote-address-usage-tracker.js';
-import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.js';
+} from './remote-address-usage-tracker.ts';
+import { countsForRingChoice, needsRingOf, preferredRing } from './ring-preference.ts';
 
 /**
  * How long to keep the handshake state of a peer that has sent a message but is not in the topology

@@ -3,14 +3,14 @@
  * counted (ownership-votes.ts), a ring is chosen (ring-preference.ts) and a merge is planned. Two
  * of its queries discard outdated state when they are called: `isV3Peer` and `mayConfirm`.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamMeshView } from '../allocator-types.js';
-import type { LocalRangesView } from './local-ranges.js';
-import type { IpamSignatures } from './message-signatures.js';
-import type { IpamPeerTable } from './peer-table.js';
-import type { ClaimView } from './range-claim-table.js';
-import type { PeerHandshakeView } from './range-handshake-state.js';
-import type { TransferLedger } from './range-transfer-ledger.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamMeshView } from '../allocator-types.ts';
+import type { LocalRangesView } from './local-ranges.ts';
+import type { IpamSignatures } from './message-signatures.ts';
+import type { IpamPeerTable } from './peer-table.ts';
+import type { ClaimView } from './range-claim-table.ts';
+import type { PeerHandshakeView } from './range-handshake-state.ts';
+import type { TransferLedger } from './range-transfer-ledger.ts';
 
 export interface RangeEvidence {
   readonly localRanges: LocalRangesView;

@@ -3,9 +3,9 @@
  * requests that are waiting. Only `RangeHandshakeManager` changes the ledger. Each map holds at
  * most one entry per peer that has a `PeerHandshake`.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type AddressRange, rangeContains } from '../space/address-range.js';
-import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type AddressRange, rangeContains } from '../space/address-range.ts';
+import { MIN_DOWNTIME_BEFORE_REMOVAL_MS } from './rmpeer-check.ts';
 
 /**
  * How long a peer's new range is protected before the peer has claimed it. Peers send a changed

@@ -2,11 +2,11 @@
  * Finds the addresses that are in use both on this host and on another peer. Before an address
  * outside the allocation range is assigned, it also tracks the inquiry whether any peer uses it.
  */
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { AddressRange } from '../space/address-range.js';
-import type { AddressWithOwnerId } from './message-codec.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { AddressRange } from '../space/address-range.ts';
+import type { AddressWithOwnerId } from './message-codec.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
 
 /**
  * The minimum time to wait for peers to report whether they are using an address. It has no timer

@@ -2,12 +2,12 @@
  * Decides from the peers' reports which IPAM ring to keep if there are several. ring/choose-ring.ts
  * ranks the rings; this file decides which peers count, and when enough of them have reported.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { chooseIpamRingToKeep } from '../ring/choose-ring.js';
-import { isSameRange } from '../space/address-range.js';
-import { isConsistent, matchesRing } from './range-claim-checks.js';
-import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.js';
-import type { RangeEvidence } from './range-ownership-evidence.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { chooseIpamRingToKeep } from '../ring/choose-ring.ts';
+import { isSameRange } from '../space/address-range.ts';
+import { isConsistent, matchesRing } from './range-claim-checks.ts';
+import { FIRST_IPAM_MESSAGE_TIMEOUT_MS, waitedMs } from './range-handshake-state.ts';
+import type { RangeEvidence } from './range-ownership-evidence.ts';
 
 /**
  * Returns whether the peer is taken into account when choosing between several IPAM rings. Two

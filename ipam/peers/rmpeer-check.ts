@@ -3,8 +3,8 @@
  * explain-problems.ts applies these checks before it suggests the command. The command applies them
  * again, because it may be run much later or on a different host.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peer-table.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type IpamPeerTable, MIN_AUTO_TAKEOVER_DELAY_MS } from './peer-table.ts';
 
 /**
  * How long a peer must be unreachable before it can be removed. This allows time for a reboot or a

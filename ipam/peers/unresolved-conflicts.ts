@@ -3,11 +3,11 @@
  * rings that cannot be merged. Conflicts are reported in the status and disputed ranges are
  * excluded from allocation, but connections stay open.
  */
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { RangeConflictStatus } from '../allocator-types.js';
-import type { RingConflict } from '../ring/ring-merge.js';
-import type { AddressRange } from '../space/address-range.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { RangeConflictStatus } from '../allocator-types.ts';
+import type { RingConflict } from '../ring/ring-merge.ts';
+import type { AddressRange } from '../space/address-range.ts';
 
 /** A conflict is forgotten if it has not been seen again in any peer's IPAM ring for this long. */
 const FORGET_AFTER_MS = 5 * 60_000;

@@ -3,27 +3,27 @@
  * takes over the ranges of a dead or revoked peer, and when it leaves the network permanently.
  */
 
-import { formatDuration } from '../../lib/core/duration.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { sh } from '../../lib/core/shell.js';
-import { parseOrNull } from '../../lib/core/untrusted-text.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { AllocationState } from '../allocation/allocation-state.js';
-import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.js';
-import type { IpamPeerTable } from '../peers/peer-table.js';
+import { formatDuration } from '../../lib/core/duration.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { AllocationState } from '../allocation/allocation-state.ts';
+import type { IpamRequestId, PeerRemovalOptions } from '../allocator-types.ts';
+import type { IpamPeerTable } from '../peers/peer-table.ts';
 import {
   findReasonToRefusePeerRemoval,
   MIN_DOWNTIME_BEFORE_REMOVAL_MS,
   type PeerRemovalRefusalReason,
-} from '../peers/rmpeer-check.js';
+} from '../peers/rmpeer-check.ts';
 import {
   PEER_LEAVE_VERSION_INCREMENT,
   RELEASE_VERSION_INCREMENT,
   type RingView,
-} from '../ring/ring.js';
-import { rangeSize } from '../space/address-range.js';
-import { RangeTakeover, type RangeTakeoverDeps } from './range-takeover.js';
-import { RevokedRangeReleaser } from './revoked-range-releaser.js';
+} from '../ring/ring.ts';
+import { rangeSize } from '../space/address-range.ts';
+import { RangeTakeover, type RangeTakeoverDeps } from './range-takeover.ts';
+import { RevokedRangeReleaser } from './revoked-range-releaser.ts';
 
 export interface PeerDepartureHandlerOptions {
   readonly localPeer: PeerName;

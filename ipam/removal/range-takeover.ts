@@ -10,20 +10,20 @@
  * The target must have set that option too, because only then does it stop allocating in time.
  * The takeover of a revoked host requires a quorum of the admins instead.
  */
-import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { IpamActionQueue } from '../action-queue.js';
-import type { IpamRequestId, IpamSnapshot } from '../allocator-types.js';
+import { type PeerName, peerNameFromNumber } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { IpamActionQueue } from '../action-queue.ts';
+import type { IpamRequestId, IpamSnapshot } from '../allocator-types.ts';
 import {
   TAKEOVER_REFUSALS,
   type TakeoverMessage,
   type TakeoverRefusal,
-} from '../peers/message-codec.js';
-import type { IpamMessageSender } from '../peers/message-sender.js';
-import type { IpamSignatures } from '../peers/message-signatures.js';
-import type { IpamPeerTable } from '../peers/peer-table.js';
-import type { RingView } from '../ring/ring.js';
-import { type AddressRange, rangesOverlap } from '../space/address-range.js';
+} from '../peers/message-codec.ts';
+import type { IpamMessageSender } from '../peers/message-sender.ts';
+import type { IpamSignatures } from '../peers/message-signatures.ts';
+import type { IpamPeerTable } from '../peers/peer-table.ts';
+import type { RingView } from '../ring/ring.ts';
+import { type AddressRange, rangesOverlap } from '../space/address-range.ts';
 
 /**
  * How long a peer waits for votes after it has proposed to take over a dead peer's address ranges.

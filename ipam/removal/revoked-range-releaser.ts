@@ -3,10 +3,10 @@
  * IPAM ring and the trust store, so a release that a crash or a partition interrupts is resumed.
  * The takeover itself is in range-takeover.ts. See "Revoked hosts" in ../README.md.
  */
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { IpamPeerTable } from '../peers/peer-table.js';
-import type { RangeTakeover } from './range-takeover.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { IpamPeerTable } from '../peers/peer-table.ts';
+import type { RangeTakeover } from './range-takeover.ts';
 
 /** A first attempt often fails because a voter has yet to receive the revocation. */
 const RETRY_BACKOFF = { firstMs: 250, maxMs: 10_000 };

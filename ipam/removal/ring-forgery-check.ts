@@ -3,11 +3,11 @@
  * format, which has neither an author nor a deletion, so they outlast the host that wrote them.
  */
 
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { sh } from '../../lib/core/shell.js';
-import type { IpamStatus } from '../allocator-types.js';
-import { MAX_RING_ENTRIES } from '../peers/message-codec.js';
-import { MAX_RING_ENTRY_VERSION } from '../ring/ring.js';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { IpamStatus } from '../allocator-types.ts';
+import { MAX_RING_ENTRIES } from '../peers/message-codec.ts';
+import { MAX_RING_ENTRY_VERSION } from '../ring/ring.ts';
 
 const MAX_LISTED_OWNERS = 10;
 

@@ -6,7 +6,7 @@
  *
  * Source: spec/weave-net-2/ipam.md 9.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /**
  * Identifies a voter. A peer that loses its state gets a new UID, because it can no longer keep its

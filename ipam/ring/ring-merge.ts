@@ -8,12 +8,12 @@
  * addresses. A `RingMergePolicy` resolves such conflicts without closing any connection.
  * Source: spec/weave-net-2/ipam.md 4.
  */
-import { ProtocolError } from '../../lib/core/errors.js';
-import { formatIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { RingEntry, RingState } from '../allocator-types.js';
-import type { AddressRange } from '../space/address-range.js';
-import { incrementVersion, ringDistance, spanOfEntry, validateIpamRing } from './ring.js';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import { formatIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { RingEntry, RingState } from '../allocator-types.ts';
+import type { AddressRange } from '../space/address-range.ts';
+import { incrementVersion, ringDistance, spanOfEntry, validateIpamRing } from './ring.ts';
 
 /**
  * A conflict found while merging IPAM rings. The received ring assigns an address range to another

@@ -8,18 +8,18 @@
  * Source: spec/weave-net-2/ipam.md 2.3, 3.
  */
 import { strict as assert } from 'node:assert';
-import { ProtocolError } from '../../lib/core/errors.js';
-import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { RingEntry, RingState } from '../allocator-types.js';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { RingEntry, RingState } from '../allocator-types.ts';
 import {
   type AddressRange,
   isSameRange,
   mergeAdjacentRanges,
   rangeSize,
   rangesOverlap,
-} from '../space/address-range.js';
+} from '../space/address-range.ts';
 
 export const MAX_RING_ENTRY_VERSION = 2 ** 32 - 1;
 /**

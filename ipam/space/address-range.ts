@@ -3,8 +3,8 @@
  * 255.255.255.255 without wrapping. Source: spec/weave-net-2/ipam.md 2.1.
  */
 
-import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.js';
-import { RequestError } from '../../lib/core/errors.js';
+import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.ts';
+import { RequestError } from '../../lib/core/errors.ts';
 import {
   formatIpv4,
   formatIpv4Cidr,
@@ -12,7 +12,7 @@ import {
   type Ipv4,
   type NumericIpv4Cidr,
   parseIpv4Cidr,
-} from '../../lib/core/numeric-ipv4.js';
+} from '../../lib/core/numeric-ipv4.ts';
 
 export const IPV4_ADDRESS_COUNT = 2 ** 32;
 /**

@@ -4,15 +4,15 @@
  * also holds addresses outside the allocation range.
  * Source: spec/weave-net-2/ipam.md 2.5.
  */
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
 import {
   ANONYMOUS_OWNER_ID,
   type IpamSnapshot,
   type OwnedAddresses,
   type StoredAllocation,
-} from '../allocator-types.js';
-import { type AddressRange, mergeAdjacentRanges, rangeContains } from './address-range.js';
-import { isAddressInRanges } from './local-address-space.js';
+} from '../allocator-types.ts';
+import { type AddressRange, mergeAdjacentRanges, rangeContains } from './address-range.ts';
+import { isAddressInRanges } from './local-address-space.ts';
 
 interface Allocation {
   watched: boolean;

@@ -3,7 +3,7 @@
  * keeps the ranges in sync with the ring. Source: spec/weave-net-2/ipam.md 5.
  */
 import { strict as assert } from 'node:assert';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
 import {
   type AddressRange,
   findLargestAlignedBlock,
@@ -11,8 +11,8 @@ import {
   rangeContains,
   rangeSize,
   rangesOverlap,
-} from './address-range.js';
-import { RangeSet } from './range-set.js';
+} from './address-range.ts';
+import { RangeSet } from './range-set.ts';
 
 export class LocalAddressSpace {
   readonly #owned = new RangeSet();

@@ -1,5 +1,5 @@
 /** A set of addresses, stored as sorted ranges that neither overlap nor touch. */
-import type { AddressRange } from './address-range.js';
+import type { AddressRange } from './address-range.ts';
 
 export class RangeSet {
   /** Builds a set from ranges that may be unsorted or overlapping. */

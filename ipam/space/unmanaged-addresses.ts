@@ -4,10 +4,10 @@
  * entry expires.
  */
 
-import type { Mac } from '../../lib/core/mac.js';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { UnmanagedAddressStatus } from '../allocator-types.js';
-import type { AddressRange } from './address-range.js';
+import type { Mac } from '../../lib/core/mac.ts';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { UnmanagedAddressStatus } from '../allocator-types.ts';
+import type { AddressRange } from './address-range.ts';
 
 const AVOID_MS = 10 * 60_000;
 /**

@@ -3,10 +3,10 @@
  * request and reply types.
  */
 
-import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
-import type { Problem } from '../core/problem.js';
-import { sh } from '../core/shell.js';
-import type { PolicyExplanationReply } from './network-policy-endpoints.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.ts';
+import type { Problem } from '../core/problem.ts';
+import { sh } from '../core/shell.ts';
+import type { PolicyExplanationReply } from './network-policy-endpoints.ts';
 
 export const AllowRuleEndpoints = {
   change: definePostEndpoint<AllowRuleChangeRequest, AllowRuleChangeReply>('/rules'),

@@ -8,8 +8,8 @@
 import { hash } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
-import { parseOrNull } from '../core/untrusted-text.js';
-import { CONFLIST_FILE } from './host-resource-names.js';
+import { parseOrNull } from '../core/untrusted-text.ts';
+import { CONFLIST_FILE } from './host-resource-names.ts';
 
 export interface ConflistSettings {
   /** Whether hairpin mode is enabled, which lets a pod reach itself through a Service. */

@@ -3,7 +3,7 @@
  * file avoids third-party imports because the runtime starts a new plugin process for every call.
  * Source: CNI specification 1.1.0.
  */
-import { definePostEndpoint } from '../core/http/json-endpoint.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.ts';
 
 export const CniEndpoints = {
   /** Runs a CNI command such as ADD or DEL. CNI errors are returned in the body of the reply. */

@@ -3,8 +3,8 @@
  * host chooses its own nickname, so a hostile member can copy another host's nickname, or choose
  * one that looks like part of a message.
  */
-import { toUnicodeEscape, truncateText } from '../core/untrusted-text.js';
-import type { MembershipReport } from './status-report.js';
+import { toUnicodeEscape, truncateText } from '../core/untrusted-text.ts';
+import type { MembershipReport } from './status-report.ts';
 
 const MAX_NICKNAME_CHARS = 64;
 /** Matches a nickname that is a single word and cannot be mistaken for a peer name. */

@@ -2,7 +2,7 @@
  * Types for the survey, in which a router asks the other hosts about themselves while a user is
  * looking. See features/dashboard/host-survey.ts.
  */
-import { defineGetEndpoint } from '../core/http/json-endpoint.js';
+import { defineGetEndpoint } from '../core/http/json-endpoint.ts';
 
 /** Asks the other hosts, and returns once they have answered, or after three seconds. */
 export const SURVEY_ENDPOINT = defineGetEndpoint<SurveyReply>('/survey');

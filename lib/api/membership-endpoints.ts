@@ -2,9 +2,9 @@
  * `POST /members` removes hosts from the network and rotates its password. The current members are
  * listed in the report. Weave Net 2 has no such route.
  */
-import { definePostEndpoint } from '../core/http/json-endpoint.js';
-import type { ListedJoinToken } from './join/join-endpoints.js';
-import type { MemberKeyStatus, MemberRole } from './status-report.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.ts';
+import type { ListedJoinToken } from './join/join-endpoints.ts';
+import type { MemberKeyStatus, MemberRole } from './status-report.ts';
 
 export const CHANGE_MEMBERS_ENDPOINT = definePostEndpoint<ChangeMembersRequest, ChangeMembersReply>(
   '/members',

@@ -4,13 +4,13 @@
  * `hosts`.
  */
 
-import type { ContainerHealth } from '../core/containers.js';
-import { defineGetEndpoint } from '../core/http/json-endpoint.js';
-import type { Problem, Severity } from '../core/problem.js';
-import type { PeerTraffic } from '../core/protocol-status.js';
-import type { CheckState, ThroughputRates } from './host-survey.js';
-import type { PlacementReport } from './placement-endpoints.js';
-import type { FlowReport, MemberRole, PublicationReport } from './status-report.js';
+import type { ContainerHealth } from '../core/containers.ts';
+import { defineGetEndpoint } from '../core/http/json-endpoint.ts';
+import type { Problem, Severity } from '../core/problem.ts';
+import type { PeerTraffic } from '../core/protocol-status.ts';
+import type { CheckState, ThroughputRates } from './host-survey.ts';
+import type { PlacementReport } from './placement-endpoints.ts';
+import type { FlowReport, MemberRole, PublicationReport } from './status-report.ts';
 
 export const HOST_STATES = [
   /** The host that produced the report. */

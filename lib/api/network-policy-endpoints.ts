@@ -2,8 +2,8 @@
  * Defines the API endpoints for Kubernetes network policies, and parses the port argument of their
  * requests.
  */
-import { RequestError } from '../core/errors.js';
-import { defineGetEndpoint } from '../core/http/json-endpoint.js';
+import { RequestError } from '../core/errors.ts';
+import { defineGetEndpoint } from '../core/http/json-endpoint.ts';
 
 export const POLICIES_DISABLED_MESSAGE =
   'Kubernetes network policies are not enabled on this router (see --expect-npc)';

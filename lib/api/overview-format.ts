@@ -5,8 +5,8 @@ import type {
   HostStatusSummary,
   NetworkEvent,
   NetworkOverview,
-} from './network-overview.js';
-import type { MulticastStatusReport } from './status-report.js';
+} from './network-overview.ts';
+import type { MulticastStatusReport } from './status-report.ts';
 
 export const HOST_STATE_LABELS: Readonly<Record<HostState, string>> = {
   self: 'this host',

@@ -1,5 +1,5 @@
 /** The endpoint of `weave compose`, and the placements in the router's report. */
-import { definePostEndpoint } from '../core/http/json-endpoint.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.ts';
 
 /** One host of a placement, and the Compose services that run on it. */
 export interface Place {

@@ -5,7 +5,7 @@ import {
   defineGetEndpoint,
   definePostEndpoint,
   type QueryValues,
-} from '../core/http/json-endpoint.js';
+} from '../core/http/json-endpoint.ts';
 
 const QUERY = ['peer', 'address', 'bytes'] as const;
 export type PingQuery = QueryValues<(typeof QUERY)[number]>;

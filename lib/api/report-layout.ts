@@ -5,14 +5,14 @@
  * serve both directions. Source: spec/weave-net-2/http-api.md 8.
  */
 
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../core/report-json.js';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../core/report-json.ts';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
   IpamStatusReport,
   PluginReport,
   RouterStatusReport,
-} from './status-report.js';
+} from './status-report.ts';
 
 type Item<T> = T extends readonly (infer Element)[] ? Element : T;
 

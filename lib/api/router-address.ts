@@ -2,9 +2,9 @@
  * Determines the address at which clients contact the router.
  * Source: spec/weave-net-2/cli.md 7 (WEAVE_HTTP_ADDR).
  */
-import { RequestError } from '../core/errors.js';
-import { joinHostPort, parseIpOrNull } from '../core/ip.js';
-import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './host-resource-names.js';
+import { RequestError } from '../core/errors.ts';
+import { joinHostPort, parseIpOrNull } from '../core/ip.ts';
+import { DEFAULT_HTTP_ADDRESS, DEFAULT_SOCKET_PATH } from './host-resource-names.ts';
 
 export type ApiAddress =
   | { readonly kind: 'unix'; readonly path: string }

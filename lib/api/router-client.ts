@@ -3,11 +3,11 @@
  * response, and `ApiResponseError` if the router returns an error.
  */
 
-import type { JsonEndpoint } from '../core/http/json-endpoint.js';
-import { ApiPath, fillPathPlaceholders } from './http-paths.js';
-import { POLICIES_DISABLED_MESSAGE } from './network-policy-endpoints.js';
-import { fromServedReport } from './report-layout.js';
-import type { RouterStatusReport } from './status-report.js';
+import type { JsonEndpoint } from '../core/http/json-endpoint.ts';
+import { ApiPath, fillPathPlaceholders } from './http-paths.ts';
+import { POLICIES_DISABLED_MESSAGE } from './network-policy-endpoints.ts';
+import { fromServedReport } from './report-layout.ts';
+import type { RouterStatusReport } from './status-report.ts';
 import {
   API_WRITE_REQUEST_TIMEOUT_MS,
   ApiErrorStatus,
@@ -16,8 +16,8 @@ import {
   type KeyValuePairs,
   type RouterApiTransport,
   RouterUnreachableError,
-} from './transport.js';
-import { IPAM_DISABLED_MESSAGE } from './workload-endpoints.js';
+} from './transport.ts';
+import { IPAM_DISABLED_MESSAGE } from './workload-endpoints.ts';
 
 const DNS_DISABLED = 'DNS is disabled on this router (--no-dns)';
 

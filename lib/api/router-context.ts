@@ -2,11 +2,11 @@
  * The context that the router passes to everything that it starts. Each layer adds its services for
  * the layers above it: see host/context.ts and workloads/context.ts.
  */
-import type { Env } from '../core/env.js';
-import type { Cidr } from '../core/ip.js';
-import type { Scope } from '../core/scope.js';
-import type { StoredState } from '../core/stored-state.js';
-import type { RouterFeature } from './router-feature.js';
+import type { Env } from '../core/env.ts';
+import type { Cidr } from '../core/ip.ts';
+import type { Scope } from '../core/scope.ts';
+import type { StoredState } from '../core/stored-state.ts';
+import type { RouterFeature } from './router-feature.ts';
 
 /** The options that several directories read. router/options/router-config.ts describes them. */
 export interface SharedConfig {

@@ -5,10 +5,10 @@
  * what is registered, so they know nothing about any particular feature.
  */
 
-import type { Route } from '../core/http/io/route-helpers.js';
-import type { ReportMetrics } from '../core/metrics.js';
-import type { NetworkEvent } from './network-overview.js';
-import type { RouterStatusReport } from './status-report.js';
+import type { Route } from '../core/http/io/route-helpers.ts';
+import type { ReportMetrics } from '../core/metrics.ts';
+import type { NetworkEvent } from './network-overview.ts';
+import type { RouterStatusReport } from './status-report.ts';
 
 export interface RouterFeature {
   /** The HTTP routes of the feature. They are read once, when the API server starts. */

@@ -3,8 +3,8 @@
  * launch` and `weave join` can tell whether they have anything to change. It changes nothing, and
  * is a POST only so that it is restricted to root. Weave Net 2 has no such route.
  */
-import { definePostEndpoint } from '../core/http/json-endpoint.js';
-import type { JoinStanding } from './join/join-endpoints.js';
+import { definePostEndpoint } from '../core/http/json-endpoint.ts';
+import type { JoinStanding } from './join/join-endpoints.ts';
 
 export const SETTINGS_ENDPOINT = definePostEndpoint<Record<string, never>, RunningSettings>(
   '/settings',

@@ -2,7 +2,7 @@
  * Finds the shell commands in a problem's texts, so that the dashboard can offer to copy them. In
  * each result, prose is at the even indexes and commands are at the odd ones.
  */
-import type { Fix } from '../core/problem.js';
+import type { Fix } from '../core/problem.ts';
 
 /** Matches a command in single quotes, but not an apostrophe inside a word. */
 const QUOTED = /(?<!\w)'([^']+)'(?!\w)/;

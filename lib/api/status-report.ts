@@ -4,9 +4,9 @@
  * that Weave Net 2 did not have is optional, because the CLI also reads its routers' reports.
  */
 
-import type { ComposeReplica } from '../core/compose-labels.js';
-import type { ContainerHealth } from '../core/containers.js';
-import type { Problem } from '../core/problem.js';
+import type { ComposeReplica } from '../core/compose-labels.ts';
+import type { ContainerHealth } from '../core/containers.ts';
+import type { Problem } from '../core/problem.ts';
 import type {
   DataPlaneStatus,
   FrameLossStats,
@@ -14,10 +14,10 @@ import type {
   PeerTraffic,
   RangeOwnerStatus,
   RoundTripStats,
-} from '../core/protocol-status.js';
-import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.js';
-import type { HostPortReport, SurveyedHost } from './host-survey.js';
-import type { PlacementReport } from './placement-endpoints.js';
+} from '../core/protocol-status.ts';
+import type { AdvertisedRouteInfo, AllowRulesReport } from './allow-and-route-endpoints.ts';
+import type { HostPortReport, SurveyedHost } from './host-survey.ts';
+import type { PlacementReport } from './placement-endpoints.ts';
 
 /** An owner's status, with its peer name as text. */
 type Reported<Status> = Omit<Status, 'peer'> & { readonly peer: string };

@@ -2,8 +2,8 @@
  * How clients reach the router: the transport interface, its errors and its limits.
  */
 
-import { WeaveError } from '../core/errors.js';
-import { adviseOnPod, chooseAdvice } from '../core/pod-advice.js';
+import { WeaveError } from '../core/errors.ts';
+import { adviseOnPod, chooseAdvice } from '../core/pod-advice.ts';
 
 export type KeyValuePairs = readonly (readonly [string, string])[];
 

@@ -3,8 +3,8 @@
  * validated in workloads/http-routes.ts. Weave Net 2 has no such routes.
  */
 
-import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.js';
-import type { Problem } from '../core/problem.js';
+import { defineGetEndpoint, definePostEndpoint } from '../core/http/json-endpoint.ts';
+import type { Problem } from '../core/problem.ts';
 
 export const IPAM_DISABLED_MESSAGE = 'IPAM is disabled on this router (--ipalloc-range is empty)';
 

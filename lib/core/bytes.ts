@@ -3,7 +3,7 @@
  * growable writer, and conversions. The data plane uses DataView on preallocated buffers instead
  * (see fastdp/).
  */
-import { DecodeError } from './errors.js';
+import { DecodeError } from './errors.ts';
 
 const HEX = /^(?:[0-9a-fA-F]{2})*$/;
 

@@ -1,5 +1,5 @@
 /** Parses, validates and compares the CIDR addresses that users assign to workloads and hosts. */
-import { RequestError } from './errors.js';
+import { RequestError } from './errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -12,8 +12,8 @@ import {
   parseCidr,
   parseIpOrNull,
   toHostCidr,
-} from './ip.js';
-import { toIpv4 } from './numeric-ipv4.js';
+} from './ip.ts';
+import { toIpv4 } from './numeric-ipv4.ts';
 
 export const MULTICAST_NETWORK = '224.0.0.0/4';
 

@@ -2,7 +2,7 @@
  * Reads the labels that Docker Compose and podman-compose put on containers.
  * Source: Compose Specification, "labels".
  */
-import { MAX_LABEL_CHARS } from './domain-name.js';
+import { MAX_LABEL_CHARS } from './domain-name.ts';
 
 type Labels = Readonly<Record<string, string>>;
 

@@ -3,7 +3,7 @@
  * networks and connects them to the Internet. Docker creates it without IPv6, but uses any network
  * of that name. Source: libnetwork, default_gateway.go and default_gateway_linux.go.
  */
-import { sh } from './shell.js';
+import { sh } from './shell.ts';
 
 export const DOCKER_GATEWAY_BRIDGE = 'docker_gwbridge';
 export const BRIDGE_NAME_OPTION = 'com.docker.network.bridge.name';

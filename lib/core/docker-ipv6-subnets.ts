@@ -2,8 +2,8 @@
  * Decides which IPv6 subnets a Docker network can have. A container's IPv6 address ends with the
  * bits of its IPv4 address, so it is unique on all hosts without an allocation of its own.
  */
-import { type Cidr, cidrCovers, formatCidr, isIpv6, parseCidr } from './ip.js';
-import { DERIVED_IPV6_PREFIX_BITS } from './ipv6-mapping.js';
+import { type Cidr, cidrCovers, formatCidr, isIpv6, parseCidr } from './ip.ts';
+import { DERIVED_IPV6_PREFIX_BITS } from './ipv6-mapping.ts';
 
 /** The unique local and the global unicast addresses. */
 const UNICAST_RANGES = ['fc00::/7', '2000::/3'].map(parseCidr);

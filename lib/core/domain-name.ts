@@ -3,8 +3,8 @@
  * case-insensitively label by label.
  * Source: RFC 1035 2.3, RFC 4343 (only ASCII letters are case-insensitive).
  */
-import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { DecodeError } from './errors.ts';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 /** Maximum name length without the final dot. This corresponds to 255 bytes in wire format. */
 const MAX_NAME_CHARS = 253;

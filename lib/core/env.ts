@@ -2,11 +2,11 @@
  * Defines the dependencies that all of the daemon's services share, such as the clock and the
  * logger. Tests replace them with fakes.
  */
-import type { Clock } from './clock.js';
-import type { HealthTracker } from './health-tracker.js';
-import type { Scheduler } from './io/scheduler.js';
-import type { Logger } from './log.js';
-import type { Random } from './random.js';
+import type { Clock } from './clock.ts';
+import type { HealthTracker } from './health-tracker.ts';
+import type { Scheduler } from './io/scheduler.ts';
+import type { Logger } from './log.ts';
+import type { Random } from './random.ts';
 
 /**
  * The shared facilities that a service receives as its `env` dependency. State machines do not use

@@ -1,5 +1,5 @@
 /** Suggests corrections for mistyped commands and options. */
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 /**
  * Returns the known word that is closest to the typed one, or undefined if no word is similar

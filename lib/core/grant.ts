@@ -2,10 +2,10 @@
  * The subjects of grants. A subject is a DNS name without the domain, such as `db.shop`, or a Docker
  * network, such as `network:shop_default`. A final `*` stands for any text.
  */
-import { stripDnsDomain } from './domain-name.js';
-import { RequestError } from './errors.js';
-import { sh } from './shell.js';
-import { toSafeWord } from './untrusted-text.js';
+import { stripDnsDomain } from './domain-name.ts';
+import { RequestError } from './errors.ts';
+import { sh } from './shell.ts';
+import { toSafeWord } from './untrusted-text.ts';
 
 /** Covers every subject, and is the only grant for the addresses of an admin's own workloads. */
 export const EVERY_SUBJECT = '*';

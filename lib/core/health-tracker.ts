@@ -4,16 +4,16 @@
  * appears, and when it goes away.
  */
 
-import type { Clock } from './clock.js';
-import { errorText } from './errors.js';
-import { type Logger, RateLimitedLog } from './log.js';
+import type { Clock } from './clock.ts';
+import { errorText } from './errors.ts';
+import { type Logger, RateLimitedLog } from './log.ts';
 import {
   formatProblem,
   identifyProblem,
   type Problem,
   removeDuplicateProblems,
-} from './problem.js';
-import { OPERATION_FAILED } from './problems.js';
+} from './problem.ts';
+import { OPERATION_FAILED } from './problems.ts';
 
 /** Derives problems from its owner's current state. It must be cheap, and must change nothing. */
 type ProblemSource = () => Problem | readonly Problem[] | null;

@@ -3,8 +3,8 @@
  * represented by its canonical string, so it can be compared with `===`, used as a map key, and
  * sent as JSON or between threads. Source: RFC 5952, RFC 4291.
  */
-import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { DecodeError } from './errors.ts';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 declare const ipBrand: unique symbol;
 /**

@@ -8,9 +8,9 @@
  * even for an IPv6-only interface.
  */
 
-import { cidrListIncludesAddress, cidrListIncludesCidr } from './cidr-validation.js';
-import { sha256TruncatedTo64Bits } from './crypto/digest.js';
-import { RequestError } from './errors.js';
+import { cidrListIncludesAddress, cidrListIncludesCidr } from './cidr-validation.ts';
+import { sha256TruncatedTo64Bits } from './crypto/digest.ts';
+import { RequestError } from './errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -21,7 +21,7 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-} from './ip.js';
+} from './ip.ts';
 
 /** Length of the IPv6 prefix that precedes the embedded IPv4 address. */
 export const DERIVED_IPV6_PREFIX_BITS = 96;

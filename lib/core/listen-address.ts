@@ -1,5 +1,5 @@
 /** Parses the listen addresses in options such as `--http-addr`. */
-import { parseUnicastIpOrNull } from './cidr-validation.js';
+import { parseUnicastIpOrNull } from './cidr-validation.ts';
 
 /** Maximum path length in `sockaddr_un`, excluding the terminating NUL. */
 const MAX_SOCKET_PATH_BYTES = 107;

@@ -3,7 +3,7 @@
  * for potential failures, info for infrequent state changes, and debug for details. Never log keys
  * or passwords.
  */
-import { TokenBucket } from './rate-limits.js';
+import { TokenBucket } from './rate-limits.ts';
 
 export type LogFields = Readonly<
   Record<string, string | number | boolean | bigint | null | undefined>

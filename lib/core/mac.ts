@@ -1,8 +1,8 @@
 /**
  * Represents MAC addresses as 48-bit integers, which the data plane can use directly as map keys.
  */
-import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { DecodeError } from './errors.ts';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 declare const macBrand: unique symbol;
 /** A MAC address as an integer from 0 to 2^48−1, with the first octet most significant. */

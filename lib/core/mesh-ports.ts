@@ -1,5 +1,5 @@
 /** Default port numbers of the mesh. */
-import { MAX_LANES } from './limits.js';
+import { MAX_LANES } from './limits.ts';
 
 export const DEFAULT_MESH_PORT = 6783;
 /**

@@ -3,8 +3,8 @@
  * other threads or by the kernel, so they are read during a scrape.
  */
 import { Counter, Gauge, type Registry } from 'prom-client';
-import { errorText } from './errors.js';
-import type { Logger } from './log.js';
+import { errorText } from './errors.ts';
+import type { Logger } from './log.ts';
 
 /** The labels and the value of one series. Samples with identical labels are summed. */
 export type MetricSample = readonly [labels: Readonly<Record<string, string>>, value: number];

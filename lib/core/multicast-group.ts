@@ -3,8 +3,8 @@
  * features/multicast/.
  * Source: RFC 1112 6.4, RFC 2464 7, RFC 4291 2.7.
  */
-import { type Family, ipFromBytes } from './ip.js';
-import type { Mac } from './mac.js';
+import { type Family, ipFromBytes } from './ip.ts';
+import type { Mac } from './mac.ts';
 
 declare const groupBrand: unique symbol;
 /**

@@ -2,7 +2,7 @@
  * Represents IPv4 addresses as integers, for IPAM arithmetic and packet header parsing. All other
  * code uses the string representation in ip.ts.
  */
-import { DecodeError } from './errors.js';
+import { DecodeError } from './errors.ts';
 import {
   formatCidr as formatAnyCidr,
   type Ip,
@@ -11,9 +11,9 @@ import {
   parseCidr as parseAnyCidr,
   parseIp,
   type Cidr as TextCidr,
-} from './ip.js';
+} from './ip.ts';
 
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 declare const ipv4Brand: unique symbol;
 /** An IPv4 address as an unsigned 32-bit integer, with the first octet most significant. */

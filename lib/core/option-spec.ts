@@ -1,10 +1,10 @@
 /** Types for declaring command-line options, and parsers for common option values. */
 
 import * as z from 'zod';
-import { isUnicastNetwork } from './cidr-validation.js';
-import { type ConfigError, errorText } from './errors.js';
-import { type Cidr, networkOf, parseCidr } from './ip.js';
-import { isSocketPath, parseListenAddress } from './listen-address.js';
+import { isUnicastNetwork } from './cidr-validation.ts';
+import { type ConfigError, errorText } from './errors.ts';
+import { type Cidr, networkOf, parseCidr } from './ip.ts';
+import { isSocketPath, parseListenAddress } from './listen-address.ts';
 
 /** Maximum path length in bytes: PATH_MAX, excluding the terminating NUL. */
 const MAX_PATH_BYTES = 4095;

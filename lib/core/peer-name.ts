@@ -2,8 +2,8 @@
  * Peer names are the 48-bit identifiers of routers, written like MAC addresses. They are stored as
  * plain numbers, so they are cheap to use as map keys and easy to sort.
  */
-import { DecodeError } from './errors.js';
-import { truncateForErrorMessage } from './untrusted-text.js';
+import { DecodeError } from './errors.ts';
+import { truncateForErrorMessage } from './untrusted-text.ts';
 
 declare const peerNameBrand: unique symbol;
 /** A peer name as an integer from 0 to 2^48−1. The value 0 means "unknown". */

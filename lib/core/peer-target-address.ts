@@ -3,8 +3,8 @@
  * follows. Source: spec/weave-net-2/wire-protocol.md 8.1.
  */
 
-import { parseUnicastIpOrNull } from './cidr-validation.js';
-import { RequestError } from './errors.js';
+import { parseUnicastIpOrNull } from './cidr-validation.ts';
+import { RequestError } from './errors.ts';
 import {
   type Ip,
   isIpv6,
@@ -12,8 +12,8 @@ import {
   isPrivateAddress,
   joinHostPort,
   parseIpOrNull,
-} from './ip.js';
-import { parseOrNull } from './untrusted-text.js';
+} from './ip.ts';
+import { parseOrNull } from './untrusted-text.ts';
 
 /** A peer address to connect to. Its host name has not been resolved yet. */
 export interface ParsedPeerAddress {

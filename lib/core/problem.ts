@@ -3,7 +3,7 @@
  * dashboard and the metrics all show these records.
  */
 
-import { chooseAdvice } from './pod-advice.js';
+import { chooseAdvice } from './pod-advice.ts';
 
 /**
  * The severities, from best to worst. `ok` marks a check of `weave doctor` that passed, and

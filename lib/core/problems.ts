@@ -1,6 +1,6 @@
 /** The kinds of problems that any part of the router can have. */
-import { adviseOnPod } from './pod-advice.js';
-import { defineFault, defineWarning } from './problem.js';
+import { adviseOnPod } from './pod-advice.ts';
+import { defineFault, defineWarning } from './problem.ts';
 
 /**
  * The subject is `AREA/OPERATION`, optionally followed by `/OBJECT`. The first two parts become a

@@ -1,5 +1,5 @@
 /** Orders and shares asynchronous work. The helpers that need timers are in io/waiting.ts. */
-import type { Clock } from './clock.js';
+import type { Clock } from './clock.ts';
 
 /**
  * Runs asynchronous tasks with the same key sequentially. Tasks with different keys run

@@ -2,8 +2,8 @@
  * The status that the data plane and the allocator report. It is plain data, which passes from its
  * owner to other threads, the API, the CLI and the metrics under the same names.
  */
-import type { Mac } from './mac.js';
-import type { PeerName } from './peer-name.js';
+import type { Mac } from './mac.ts';
+import type { PeerName } from './peer-name.ts';
 
 export interface MacTableEntryStatus {
   readonly mac: Mac;

@@ -1,5 +1,5 @@
 /** Limits the rate of requests from a client: token buckets, and the key of a client's bucket. */
-import { isIpv6, networkOf, parseEndpoint } from './ip.js';
+import { isIpv6, networkOf, parseEndpoint } from './ip.ts';
 
 interface TokenBucketOptions {
   readonly capacity: number;

@@ -6,7 +6,7 @@
  * - Empty lists are written as `null`. Use `preserveEmptyJsonArrays` to get `[]` instead.
  * Source: spec/weave-net-2/http-api.md 8, test/vectors/data/status-pages.json.
  */
-import { toUnicodeEscape } from './untrusted-text.js';
+import { toUnicodeEscape } from './untrusted-text.ts';
 
 const listsKeptWhenEmpty = new WeakSet<object>();
 

@@ -1,7 +1,7 @@
 /** Schemas for the values that several stored files contain. */
 import * as z from 'zod';
-import { type Ip, parseIpOrNull } from './ip.js';
-import type { PeerName } from './peer-name.js';
+import { type Ip, parseIpOrNull } from './ip.ts';
+import type { PeerName } from './peer-name.ts';
 
 export const peerName = z
   .int()

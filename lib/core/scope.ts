@@ -1,6 +1,6 @@
 /** Stops what a program or a feature has started, in reverse order. */
-import { errorFields } from './errors.js';
-import type { Logger } from './log.js';
+import { errorFields } from './errors.ts';
+import type { Logger } from './log.ts';
 
 export class Scope {
   readonly #log: Logger;

@@ -1,5 +1,5 @@
 /** Builds the shell commands that messages suggest. Source: POSIX, Shell Command Language, 2.2. */
-import { escapeUnprintable } from './untrusted-text.js';
+import { escapeUnprintable } from './untrusted-text.ts';
 
 const SPECIAL = /[^\w.:/@%+=,-]/gu;
 /** Matches the values that are easier to read in quotes, such as `"[::1]:80"`. */

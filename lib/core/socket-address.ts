@@ -2,7 +2,7 @@
  * A numeric IP address and port for per-datagram code. It can be compared and converted to and from
  * the kernel's sockaddr without creating strings. The string form is computed on demand.
  */
-import { type Endpoint, type Family, type Ip, ipBytes, ipFromBytes } from './ip.js';
+import { type Endpoint, type Family, type Ip, ipBytes, ipFromBytes } from './ip.ts';
 
 export class SocketAddress implements Endpoint {
   readonly family: Family;

@@ -4,8 +4,8 @@
  * followed by the interface name.
  */
 
-import { fromHex } from './bytes.js';
-import { type Ip, ipFromBytes } from './ip.js';
+import { fromHex } from './bytes.ts';
+import { type Ip, ipFromBytes } from './ip.ts';
 
 export const IPV6_ADDRESSES_FILE = '/proc/net/if_inet6';
 

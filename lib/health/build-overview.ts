@@ -3,8 +3,8 @@
  * lib/api/network-overview.ts.
  */
 
-import { createMemberLabeler } from '../api/host-labels.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.js';
+import { createMemberLabeler } from '../api/host-labels.ts';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../api/host-resource-names.ts';
 import {
   type AccessRuleSummary,
   type FrameDropSummary,
@@ -14,21 +14,21 @@ import {
   type NetworkOverview,
   OverviewLinkState,
   type PeerConnectionSummary,
-} from '../api/network-overview.js';
-import { buildMulticastStatusRows } from '../api/overview-format.js';
+} from '../api/network-overview.ts';
+import { buildMulticastStatusRows } from '../api/overview-format.ts';
 import type {
   ConnectionStatusReport,
   DataPlaneReport,
   PeerStatusReport,
   RouterStatusReport,
-} from '../api/status-report.js';
+} from '../api/status-report.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
-import { causesAt } from '../core/drop-causes.js';
-import { areaOf, compareSeverities, identifyProblem, type Problem } from '../core/problem.js';
-import { describeEncryption, describeLinks } from './describe-links.js';
+} from '../api/workload-endpoints.ts';
+import { causesAt } from '../core/drop-causes.ts';
+import { areaOf, compareSeverities, identifyProblem, type Problem } from '../core/problem.ts';
+import { describeEncryption, describeLinks } from './describe-links.ts';
 import {
   assessHostHealth,
   HOST_AREA,
@@ -36,16 +36,16 @@ import {
   levelOf,
   listRemovals,
   summarizeLink,
-} from './host-health.js';
+} from './host-health.ts';
 import {
   listDockerNetworks,
   listLiveRecords,
   listWorkloads,
   type Workload,
-} from './list-workloads.js';
-import { assessOtherHosts, listClaims, type OtherHosts, summarizeNetwork } from './other-hosts.js';
-import { PORT_DROP_DESCRIPTIONS } from './port-drop-descriptions.js';
-import { mayLeaveTargetOpen, problemsOf } from './problem-list.js';
+} from './list-workloads.ts';
+import { assessOtherHosts, listClaims, type OtherHosts, summarizeNetwork } from './other-hosts.ts';
+import { PORT_DROP_DESCRIPTIONS } from './port-drop-descriptions.ts';
+import { mayLeaveTargetOpen, problemsOf } from './problem-list.ts';
 
 /** Maximum number of removed hosts to list. */
 const MAX_REMOVED = 20;

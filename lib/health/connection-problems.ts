@@ -1,12 +1,12 @@
 /** Explains why a connection to another host does not work, and suggests a fix. */
 
-import type { ConnectionStatusReport, MembershipReport } from '../api/status-report.js';
-import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../core/mesh-ports.js';
-import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.js';
-import { orDeletePod, orWipeNode } from '../core/pod-advice.js';
-import type { Problem, ProblemKind } from '../core/problem.js';
-import { sh } from '../core/shell.js';
+import type { ConnectionStatusReport, MembershipReport } from '../api/status-report.ts';
+import { formatEndpoint, type Ip, parseEndpoint } from '../core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../core/mesh-ports.ts';
+import { formatTargetArgument, parseTargetHost } from '../core/peer-target-address.ts';
+import { orDeletePod, orWipeNode } from '../core/pod-advice.ts';
+import type { Problem, ProblemKind } from '../core/problem.ts';
+import { sh } from '../core/shell.ts';
 
 import {
   CONNECTION_FAILED,
@@ -17,7 +17,7 @@ import {
   NOT_A_MEMBER,
   PEER_INCOMPATIBLE,
   ROUTER_STOPPED,
-} from './problems.js';
+} from './problems.ts';
 
 /**
  * Whether this host is currently part of a network. `new` means that it has never joined a network.

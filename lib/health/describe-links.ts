@@ -1,10 +1,10 @@
 /** Combines what this host and the surveyed ones know about the links of the whole network. */
-import type { LinkDetails } from '../api/network-overview.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import { joinLabels } from '../core/untrusted-text.js';
-import { listOwnLinks } from './describe-own-host.js';
-import type { HostHealth } from './host-health.js';
-import { listClaims, type OtherHosts } from './other-hosts.js';
+import type { LinkDetails } from '../api/network-overview.ts';
+import type { RouterStatusReport } from '../api/status-report.ts';
+import { joinLabels } from '../core/untrusted-text.ts';
+import { listOwnLinks } from './describe-own-host.ts';
+import type { HostHealth } from './host-health.ts';
+import { listClaims, type OtherHosts } from './other-hosts.ts';
 
 const MAX_NAMED_LINKS = 2;
 

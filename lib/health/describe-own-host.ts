@@ -1,14 +1,14 @@
 /** Picks from the router's report what a host tells the others in a survey. */
-import { type ClaimedLink, type HostClaims, MAX_CLAIMED } from '../api/host-survey.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../api/workload-endpoints.js';
-import { areaOf, identifyProblem } from '../core/problem.js';
-import { isSafeWord } from '../core/untrusted-text.js';
-import { isConnectionOverTcp, isEstablished, isTcpForced } from './connection-problems.js';
-import { assessHostHealth, isUnencryptedConnection } from './host-health.js';
-import { listWorkloads } from './list-workloads.js';
-import { problemsOf } from './problem-list.js';
-import { CONNECTING } from './problems.js';
+import { type ClaimedLink, type HostClaims, MAX_CLAIMED } from '../api/host-survey.ts';
+import type { RouterStatusReport } from '../api/status-report.ts';
+import type { WorkloadAttachmentInfo } from '../api/workload-endpoints.ts';
+import { areaOf, identifyProblem } from '../core/problem.ts';
+import { isSafeWord } from '../core/untrusted-text.ts';
+import { isConnectionOverTcp, isEstablished, isTcpForced } from './connection-problems.ts';
+import { assessHostHealth, isUnencryptedConnection } from './host-health.ts';
+import { listWorkloads } from './list-workloads.ts';
+import { problemsOf } from './problem-list.ts';
+import { CONNECTING } from './problems.ts';
 
 /** Matches the text of a denied connection, such as `web -> db tcp/5432`. */
 const DENIED_TEXT = /^(spoofed source )?(.+) -> (.+) (\S+)$/;

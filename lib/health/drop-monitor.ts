@@ -10,10 +10,10 @@ import {
   type DropCounts,
   type DropSite,
   type Loss,
-} from '../core/drop-causes.js';
-import { formatDuration } from '../core/duration.js';
-import { areaOf, type Problem, type ProblemKind } from '../core/problem.js';
-import { NOT_DELIVERED, PATH_MTU, TRAFFIC_LIMITED } from './problems.js';
+} from '../core/drop-causes.ts';
+import { formatDuration } from '../core/duration.ts';
+import { areaOf, type Problem, type ProblemKind } from '../core/problem.ts';
+import { NOT_DELIVERED, PATH_MTU, TRAFFIC_LIMITED } from './problems.ts';
 
 /** Shorter intervals are merged, so that frequent reports cannot make a burst look persistent. */
 const MIN_INTERVAL_MS = 2000;

@@ -4,21 +4,21 @@
  * Source: spec/weave-net-2/cli.md 5.
  */
 
-import { spellHostName } from '../api/host-labels.js';
-import type { WorkloadState } from '../api/network-overview.js';
-import type { RouterStatusReport } from '../api/status-report.js';
+import { spellHostName } from '../api/host-labels.ts';
+import type { WorkloadState } from '../api/network-overview.ts';
+import type { RouterStatusReport } from '../api/status-report.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
-import { EXTERNAL_ADDRESS_ID, SHORT_CONTAINER_ID_LENGTH } from '../core/containers.js';
-import { RequestError } from '../core/errors.js';
-import { defineGetEndpoint } from '../core/http/json-endpoint.js';
-import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
-import { parseTargetHost } from '../core/peer-target-address.js';
-import { joinLabels } from '../core/untrusted-text.js';
-import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './host-health.js';
-import { isWorkloadId, listLiveRecords, listWorkloads, type Workload } from './list-workloads.js';
+} from '../api/workload-endpoints.ts';
+import { EXTERNAL_ADDRESS_ID, SHORT_CONTAINER_ID_LENGTH } from '../core/containers.ts';
+import { RequestError } from '../core/errors.ts';
+import { defineGetEndpoint } from '../core/http/json-endpoint.ts';
+import { isIpv6, parseIpOrNull, stripPrefixLength } from '../core/ip.ts';
+import { parseTargetHost } from '../core/peer-target-address.ts';
+import { joinLabels } from '../core/untrusted-text.ts';
+import { describeAbsentHosts, findOnAbsentHost, listAbsentHosts } from './host-health.ts';
+import { isWorkloadId, listLiveRecords, listWorkloads, type Workload } from './list-workloads.ts';
 
 const MAX_SUGGESTED_NAMES = 5;
 

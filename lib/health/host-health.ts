@@ -3,21 +3,21 @@
  * the dashboard and the metrics all use this classification, so they always agree.
  */
 
-import type { HealthLevel, HostState, LinkSummary } from '../api/network-overview.js';
+import type { HealthLevel, HostState, LinkSummary } from '../api/network-overview.ts';
 import type {
   ClusterNodeReport,
   ConnectionStatusReport,
   DeliveryFailure,
   MembershipReport,
   RouterStatusReport,
-} from '../api/status-report.js';
-import { nameSuffixOf, toDnsLabel } from '../core/domain-name.js';
-import { formatDuration } from '../core/duration.js';
-import { parseTargetHost } from '../core/peer-target-address.js';
-import { orDeletePod } from '../core/pod-advice.js';
-import type { Problem } from '../core/problem.js';
-import { sh } from '../core/shell.js';
-import { joinLabels } from '../core/untrusted-text.js';
+} from '../api/status-report.ts';
+import { nameSuffixOf, toDnsLabel } from '../core/domain-name.ts';
+import { formatDuration } from '../core/duration.ts';
+import { parseTargetHost } from '../core/peer-target-address.ts';
+import { orDeletePod } from '../core/pod-advice.ts';
+import type { Problem } from '../core/problem.ts';
+import { sh } from '../core/shell.ts';
+import { joinLabels } from '../core/untrusted-text.ts';
 import {
   adviseOnBlockedUdp,
   explainConnectionFault,
@@ -25,14 +25,14 @@ import {
   isConnectionOverTcp,
   isEstablished,
   type MembershipState,
-} from './connection-problems.js';
+} from './connection-problems.ts';
 import {
   adviseForcingTcp,
   describeThrottling,
   LOSSY_PERCENT,
   losesFramesAtLowRate,
   lossPercentOf,
-} from './packet-loss.js';
+} from './packet-loss.ts';
 import {
   CONNECTING,
   CONNECTION_FAILED,
@@ -40,7 +40,7 @@ import {
   NOT_DELIVERED,
   OVER_TCP,
   POOR_LINK,
-} from './problems.js';
+} from './problems.ts';
 
 const MAX_NAMED_HOSTS = 3;
 

@@ -4,8 +4,8 @@ import {
   type HealthLevel,
   type HostConnectionHistory,
   type PeerConnectionSummary,
-} from '../api/network-overview.js';
-import type { NetworkSnapshot } from './build-overview.js';
+} from '../api/network-overview.ts';
+import type { NetworkSnapshot } from './build-overview.ts';
 
 const MINUTES = 60;
 /** Above this many hosts, a host's history starts only once it has a direct link or a problem. */

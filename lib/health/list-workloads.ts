@@ -6,29 +6,29 @@
  * Weave Net 2), its host's answer to the survey, and its DNS records.
  */
 
-import type { ClaimedWorkload, SurveyedHost } from '../api/host-survey.js';
+import type { ClaimedWorkload, SurveyedHost } from '../api/host-survey.ts';
 import type {
   DockerNetworkSummary,
   WorkloadState,
   WorkloadSummary,
-} from '../api/network-overview.js';
+} from '../api/network-overview.ts';
 import type {
   ContainerReport,
   DockerNetworkReport,
   RouterStatusReport,
-} from '../api/status-report.js';
+} from '../api/status-report.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
+} from '../api/workload-endpoints.ts';
 import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
-} from '../core/containers.js';
-import { cidrContains, parseCidr, parseIp, parseIpOrNull, stripPrefixLength } from '../core/ip.js';
-import { ABSENT_STATES, compareNames, type HostHealth, listAbsentHosts } from './host-health.js';
+} from '../core/containers.ts';
+import { cidrContains, parseCidr, parseIp, parseIpOrNull, stripPrefixLength } from '../core/ip.ts';
+import { ABSENT_STATES, compareNames, type HostHealth, listAbsentHosts } from './host-health.ts';
 
 /** An A or AAAA record. The name is in lower case and has no final dot. */
 interface AddressRecord {

@@ -9,14 +9,14 @@
  * is logged only after two consecutive polls have seen it.
  */
 
-import type { HostState, HostStatusSummary, NetworkEvent } from '../api/network-overview.js';
-import { parseIpOrNull } from '../core/ip.js';
-import { MAX_PEERS } from '../core/limits.js';
-import { parseTargetHost } from '../core/peer-target-address.js';
-import { areaOf } from '../core/problem.js';
-import type { HostRun, NetworkSnapshot } from './build-overview.js';
-import { ABSENT_STATES, levelOf } from './host-health.js';
-import { WorkloadEventTracker } from './workload-event-tracker.js';
+import type { HostState, HostStatusSummary, NetworkEvent } from '../api/network-overview.ts';
+import { parseIpOrNull } from '../core/ip.ts';
+import { MAX_PEERS } from '../core/limits.ts';
+import { parseTargetHost } from '../core/peer-target-address.ts';
+import { areaOf } from '../core/problem.ts';
+import type { HostRun, NetworkSnapshot } from './build-overview.ts';
+import { ABSENT_STATES, levelOf } from './host-health.ts';
+import { WorkloadEventTracker } from './workload-event-tracker.ts';
 
 const MAX_EVENTS = 50;
 /** The share of MAX_EVENTS that workloads may use, so that they cannot displace the rest. */

@@ -1,5 +1,5 @@
 /** Decides whether other hosts would lose control of their network together with this host. */
-import type { MemberRole } from '../api/status-report.js';
+import type { MemberRole } from '../api/status-report.ts';
 
 export interface OtherMember {
   readonly role: MemberRole;

@@ -3,12 +3,12 @@
  * chosen here, and each finding names the host that claims it.
  */
 
-import type { CheckState, ClaimedProblem, HostClaims } from '../api/host-survey.js';
-import type { NetworkOverview } from '../api/network-overview.js';
-import type { RouterStatusReport } from '../api/status-report.js';
-import { areaOf, compareSeverities, findMeaning, type Problem } from '../core/problem.js';
-import { ABSENT_STATES, type HostHealth } from './host-health.js';
-import { nameHosts, problemsOf, summarizeHealth } from './problem-list.js';
+import type { CheckState, ClaimedProblem, HostClaims } from '../api/host-survey.ts';
+import type { NetworkOverview } from '../api/network-overview.ts';
+import type { RouterStatusReport } from '../api/status-report.ts';
+import { areaOf, compareSeverities, findMeaning, type Problem } from '../core/problem.ts';
+import { ABSENT_STATES, type HostHealth } from './host-health.ts';
+import { nameHosts, problemsOf, summarizeHealth } from './problem-list.ts';
 
 /** A problem that another host reports, and that this host's own problems do not explain. */
 interface ReportedProblem extends Problem {

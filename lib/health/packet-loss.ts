@@ -4,9 +4,9 @@ import type {
   ConnectionStatusReport,
   LinkMeasurements,
   RouterStatusReport,
-} from '../api/status-report.js';
-import { sh } from '../core/shell.js';
-import { isTcpForced } from './connection-problems.js';
+} from '../api/status-report.ts';
+import { sh } from '../core/shell.ts';
+import { isTcpForced } from './connection-problems.ts';
 
 /** Minimum loss at which a connection is reported as lossy. */
 export const LOSSY_PERCENT = 5;

@@ -3,35 +3,35 @@
  * dashboard and the metrics show that list, and `weave doctor` adds the results of its probes.
  */
 
-import type { UnmatchedRule } from '../api/allow-and-route-endpoints.js';
-import type { NetworkOverview } from '../api/network-overview.js';
-import type { RouterStatusReport } from '../api/status-report.js';
+import type { UnmatchedRule } from '../api/allow-and-route-endpoints.ts';
+import type { NetworkOverview } from '../api/network-overview.ts';
+import type { RouterStatusReport } from '../api/status-report.ts';
 import {
   areaOf,
   compareSeverities,
   identifyProblem,
   type Problem,
   removeDuplicateProblems,
-} from '../core/problem.js';
-import { sh } from '../core/shell.js';
-import { joinLabels, truncateText } from '../core/untrusted-text.js';
-import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.js';
-import { removeExplainedDrops } from './drop-monitor.js';
+} from '../core/problem.ts';
+import { sh } from '../core/shell.ts';
+import { joinLabels, truncateText } from '../core/untrusted-text.ts';
+import { explainLocalMemberStatus, explainNetworkRejection } from './connection-problems.ts';
+import { removeExplainedDrops } from './drop-monitor.ts';
 import {
   assessHostHealth,
   countHosts,
   HOST_AREA,
   type HostHealth,
   levelOf,
-} from './host-health.js';
+} from './host-health.ts';
 import {
   NOT_A_MEMBER,
   NOT_READY,
   RULE_UNMATCHED,
   RULES_NOT_ENFORCED,
   TRAFFIC_LIMITED,
-} from './problems.js';
-import { findRulesAcrossSubnets } from './shared-subnets.js';
+} from './problems.ts';
+import { findRulesAcrossSubnets } from './shared-subnets.ts';
 
 /** Maximum number of listed rules that protect nothing. `weave allow` lists all of them. */
 const MAX_UNMATCHED_RULES = 5;

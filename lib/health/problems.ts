@@ -1,7 +1,7 @@
 /** The kinds of problems that follow from the router's report. */
-import { DROP_CAUSES } from '../core/drop-causes.js';
-import { orDeletePod } from '../core/pod-advice.js';
-import { defineFault, defineWarning } from '../core/problem.js';
+import { DROP_CAUSES } from '../core/drop-causes.ts';
+import { orDeletePod } from '../core/pod-advice.ts';
+import { defineFault, defineWarning } from '../core/problem.ts';
 
 /**
  * A host that is off, a frozen router and a firewall look alike from here, and the observed error

@@ -4,23 +4,23 @@
  * Only IPv4 is considered, and nothing is reported about a workload whose subnets are unknown.
  */
 
-import type { RouterStatusReport } from '../api/status-report.js';
+import type { RouterStatusReport } from '../api/status-report.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../api/workload-endpoints.js';
-import { formatUniqueSubnets } from '../core/cidr-validation.js';
+} from '../api/workload-endpoints.ts';
+import { formatUniqueSubnets } from '../core/cidr-validation.ts';
 import {
   type Cidr,
   cidrContains,
   parseCidr,
   parseIpOrNull,
   stripPrefixLength,
-} from '../core/ip.js';
-import type { Problem } from '../core/problem.js';
-import { isPod, type ResolvedEndpoint } from './find-endpoint.js';
-import { listLiveRecords, listWorkloads, type Workload } from './list-workloads.js';
-import { RULE_ACROSS_SUBNETS } from './problems.js';
+} from '../core/ip.ts';
+import type { Problem } from '../core/problem.ts';
+import { isPod, type ResolvedEndpoint } from './find-endpoint.ts';
+import { listLiveRecords, listWorkloads, type Workload } from './list-workloads.ts';
+import { RULE_ACROSS_SUBNETS } from './problems.ts';
 
 const MAX_REPORTED_RULES = 5;
 /** Maximum number of replicas at each end of a rule that is checked. All pairs are compared. */

@@ -3,11 +3,11 @@
  * anything that the absence of its host explains.
  */
 
-import type { NetworkEvent } from '../api/network-overview.js';
-import { isContainerId } from '../core/containers.js';
-import type { NetworkSnapshot } from './build-overview.js';
-import { ABSENT_STATES } from './host-health.js';
-import type { Workload } from './list-workloads.js';
+import type { NetworkEvent } from '../api/network-overview.ts';
+import { isContainerId } from '../core/containers.ts';
+import type { NetworkSnapshot } from './build-overview.ts';
+import { ABSENT_STATES } from './host-health.ts';
+import type { Workload } from './list-workloads.ts';
 
 const TEXTS = {
   running: 'is running again on',

@@ -1,5 +1,5 @@
 /** Keeps the memory of this process out of core dumps. Source: core(5), prctl(2). */
-import { checkSyscall, declareCFunction } from './libc.js';
+import { checkSyscall, declareCFunction } from './libc.ts';
 
 const PR_SET_DUMPABLE = 4;
 const RLIMIT_CORE = 4;

@@ -4,9 +4,9 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
-import { errorCode } from '../core/errors.js';
-import { declareCFunction, type Pointer } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { errorCode } from '../core/errors.ts';
+import { declareCFunction, type Pointer } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 /** System call numbers of sched_setattr and sched_getattr, by architecture. */
 const SYSCALLS: Readonly<Record<string, { readonly set: number; readonly get: number }>> = {

@@ -2,8 +2,8 @@
  * Waits for input on several file descriptors without allocating. Unlike poll(2), a wait does not
  * have to register with every descriptor again. Source: epoll(7), epoll_wait(2).
  */
-import { checkSyscall, declareCFunction, Errno, errno, libc, type Pointer } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { checkSyscall, declareCFunction, Errno, errno, libc, type Pointer } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 const create = declareCFunction<(flags: number) => number>('int epoll_create1(int)');
 const control = declareCFunction<(epoll: number, op: number, fd: number, event: Pointer) => number>(

@@ -1,6 +1,6 @@
 /** Wraps eventfd(2), which is used to wake a thread that is blocked in poll. */
-import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { checkSyscall, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 const EFD_NONBLOCK = 0x800;
 const EFD_CLOEXEC = 0x80000;

@@ -1,5 +1,5 @@
 /** Advisory file locking between processes, using flock(2). */
-import { Errno, errno, libc, sysError } from './libc.js';
+import { Errno, errno, libc, sysError } from './libc.ts';
 
 const LOCK_EX = 2;
 const LOCK_NB = 4;

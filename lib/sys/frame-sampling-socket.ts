@@ -3,20 +3,20 @@
  * other frames are never copied.
  * Source: packet(7), linux/filter.h (SKF_AD_OFF).
  */
-import { ETH_P_ALL, openPacketSocket } from './ethernet/packet-socket.js';
-import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { ETH_P_ALL, openPacketSocket } from './ethernet/packet-socket.ts';
+import { checkSyscall, Errno, errno, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 import {
   SO_ATTACH_FILTER,
   SO_RCVBUFFORCE,
   SOL_SOCKET,
   trySetIntSocketOption,
-} from './socket-options.js';
+} from './socket-options.ts';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,
   ClassicBpfOpcode,
-} from './udp/socket-filter.js';
+} from './udp/socket-filter.ts';
 
 const ETH_P_IPV4 = 0x0800;
 const ETH_P_IPV6 = 0x86dd;

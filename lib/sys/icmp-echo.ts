@@ -1,11 +1,11 @@
 /** Sends ICMP echo requests over a raw IPv4 socket. Source: raw(7), RFC 792. */
 import { randomInt } from 'node:crypto';
 import { readSync } from 'node:fs';
-import { type Ip, ipFromBytes } from '../core/ip.js';
-import { SocketAddress } from '../core/socket-address.js';
-import { libc } from './libc.js';
-import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
-import { AF_INET, createSocket, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.js';
+import { type Ip, ipFromBytes } from '../core/ip.ts';
+import { SocketAddress } from '../core/socket-address.ts';
+import { libc } from './libc.ts';
+import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.ts';
+import { AF_INET, createSocket, SOCK_NONBLOCK, SOCK_RAW } from './socket-options.ts';
 
 const IPPROTO_ICMP = 1;
 const ECHO_REPLY = 0;

@@ -2,10 +2,10 @@
  * Opens IPv4 sockets synchronously, so that they can be opened inside another network namespace.
  * Node binds and connects its own sockets in a later tick. Source: socket(2), ip(7).
  */
-import { type Endpoint, formatEndpoint } from '../core/ip.js';
-import { SocketAddress } from '../core/socket-address.js';
-import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.js';
+import { type Endpoint, formatEndpoint } from '../core/ip.ts';
+import { SocketAddress } from '../core/socket-address.ts';
+import { checkSyscall, Errno, errno, libc } from './libc.ts';
+import { NativeMemory, SOCKADDR_IN_BYTES } from './native-memory.ts';
 import {
   AF_INET,
   createSocket,
@@ -15,7 +15,7 @@ import {
   SOCK_NONBLOCK,
   SOL_SOCKET,
   setIntSocketOption,
-} from './socket-options.js';
+} from './socket-options.ts';
 
 const SOCK_STREAM = 1;
 const SO_REUSEADDR = 2;

@@ -3,9 +3,9 @@
  * packet must be accepted by both this table and nftables.
  * Source: linux/netfilter_ipv4/ip_tables.h, linux/netfilter/x_tables.h.
  */
-import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
-import { AF_INET, createSocket, SOCK_RAW } from './socket-options.js';
+import { checkSyscall, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
+import { AF_INET, createSocket, SOCK_RAW } from './socket-options.ts';
 
 const IPPROTO_RAW = 255;
 const SOL_IP = 0;

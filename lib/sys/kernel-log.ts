@@ -8,8 +8,8 @@
  */
 import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
-import { checkSyscall, Errno, errno, libc, sysError } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { checkSyscall, Errno, errno, libc, sysError } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 const PATH = '/dev/kmsg';
 /** The device number of /dev/kmsg (1:11). */

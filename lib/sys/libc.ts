@@ -8,7 +8,7 @@
 import { constants } from 'node:os';
 import { promisify } from 'node:util';
 import koffi from 'koffi';
-import { SysError } from '../core/errors.js';
+import { SysError } from '../core/errors.ts';
 
 const self = koffi.load(null);
 

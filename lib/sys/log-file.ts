@@ -4,9 +4,9 @@
  * Source: proc(5), dup(2).
  */
 import { closeSync, fstatSync, openSync, readlinkSync } from 'node:fs';
-import { errorText } from '../core/errors.js';
-import type { Logger } from '../core/log.js';
-import { checkSyscall, libc } from './libc.js';
+import { errorText } from '../core/errors.ts';
+import type { Logger } from '../core/log.ts';
+import { checkSyscall, libc } from './libc.ts';
 
 const STDOUT = 1;
 const STDERR = 2;

@@ -4,7 +4,7 @@
  * input. Source: memfd_create(2).
  */
 import { closeSync, writeSync } from 'node:fs';
-import { checkSyscall, declareCFunction, Errno, errno } from './libc.js';
+import { checkSyscall, declareCFunction, Errno, errno } from './libc.ts';
 
 const MFD_CLOEXEC = 1;
 /**

@@ -11,9 +11,9 @@
  * - Store a pointer in another buffer with `setPointer`.
  */
 import koffi from 'koffi';
-import { SocketAddress } from '../core/socket-address.js';
-import { checkSyscall, declareCFunction } from './libc.js';
-import { systemRandom } from './random.js';
+import { SocketAddress } from '../core/socket-address.ts';
+import { checkSyscall, declareCFunction } from './libc.ts';
+import { systemRandom } from './random.ts';
 
 const mmap = declareCFunction<
   (address: number, bytes: number, prot: number, flags: number, fd: number, at: number) => number

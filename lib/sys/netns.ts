@@ -3,8 +3,8 @@
  * namespace in which it was opened, so the thread needs to enter a namespace only briefly. Source:
  * setns(2), namespaces(7), ip-netns(8).
  */
-import { WeaveError } from '../core/errors.js';
-import { checkSyscall, libc } from './libc.js';
+import { WeaveError } from '../core/errors.ts';
+import { checkSyscall, libc } from './libc.ts';
 
 const CLONE_NEWNET = 0x40000000;
 const O_RDONLY_CLOEXEC = 0x80000;

@@ -1,6 +1,6 @@
 /** Waits for several file descriptors without allocating. Source: poll(2). */
-import { checkSyscall, Errno, errno, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { checkSyscall, Errno, errno, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 export const POLLIN = 1;
 export const POLLOUT = 4;

@@ -2,7 +2,7 @@
  * Tunes the C library's allocator, which Node and its native libraries use.
  * Source: mallopt(3), malloc_trim(3).
  */
-import { declareCFunction } from './libc.js';
+import { declareCFunction } from './libc.ts';
 
 const M_ARENA_MAX = -8;
 

@@ -4,8 +4,8 @@
  * for minutes. The kernel reseeds as soon as the hypervisor changes the VM generation ID (Linux
  * 5.18).
  */
-import type { Random } from '../core/random.js';
-import { Errno, errno, libc, sysError } from './libc.js';
+import type { Random } from '../core/random.ts';
+import { Errno, errno, libc, sysError } from './libc.ts';
 
 const TWO_53 = 2 ** 53;
 

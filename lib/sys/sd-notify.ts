@@ -2,9 +2,9 @@
  * Sends service state notifications to systemd through the socket in NOTIFY_SOCKET. This uses libc
  * because Node has no Unix datagram sockets. Source: sd_notify(3), unix(7).
  */
-import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
-import { AF_UNIX, createSocket, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_DGRAM } from './socket-options.js';
+import { checkSyscall, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
+import { AF_UNIX, createSocket, MSG_DONTWAIT, MSG_NOSIGNAL, SOCK_DGRAM } from './socket-options.ts';
 
 /** Size of `sun_path` in `struct sockaddr_un`. */
 const PATH_LIMIT_BYTES = 108;

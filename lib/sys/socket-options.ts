@@ -1,6 +1,6 @@
 /** Socket constants and socket options. Source: socket(7), ip(7), tcp(7). */
-import { checkSyscall, libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
+import { checkSyscall, libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
 
 export const AF_UNIX = 1;
 export const AF_INET = 2;

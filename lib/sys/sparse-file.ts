@@ -3,7 +3,7 @@
  * SIGBUS if its file system is full. Source: fallocate(2), mmap(2).
  */
 import { statfsSync } from 'node:fs';
-import { declareCFunction } from './libc.js';
+import { declareCFunction } from './libc.ts';
 
 const FALLOC_FL_KEEP_SIZE = 1;
 const FALLOC_FL_PUNCH_HOLE = 2;

@@ -2,9 +2,9 @@
  * Reads and limits a TCP connection's send queue, and reads its retransmission state. Source:
  * tcp(7), SIOCOUTQ, linux/tcp.h.
  */
-import { libc } from './libc.js';
-import { NativeMemory } from './native-memory.js';
-import { IPPROTO_TCP, trySetIntSocketOption } from './socket-options.js';
+import { libc } from './libc.ts';
+import { NativeMemory } from './native-memory.ts';
+import { IPPROTO_TCP, trySetIntSocketOption } from './socket-options.ts';
 
 const SIOCOUTQ = 0x5411;
 const TCP_INFO = 11;

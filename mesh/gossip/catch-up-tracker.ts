@@ -9,7 +9,7 @@
  *
  * A router that is alone, or has only Weave Net 2 neighbours, stays behind.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** How long a slow neighbour can delay the work that deletes nothing. */
 const CATCH_UP_LIMIT_MS = 20_000;

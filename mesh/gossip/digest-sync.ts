@@ -42,10 +42,10 @@ import {
   concatBytes,
   decodeUtf8,
   encodeUtf8,
-} from '../../lib/core/bytes.js';
-import { xorHashInto } from '../../lib/core/crypto/digest.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.js';
+} from '../../lib/core/bytes.ts';
+import { xorHashInto } from '../../lib/core/crypto/digest.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.ts';
 
 /**
  * The handshake feature in which a router lists the digest protocol versions that it supports,

@@ -3,12 +3,12 @@
  * outgoing messages (spec/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
-import { getOrInsert } from '../../lib/core/caches.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { GossipMessage } from '../control-message.js';
-import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.js';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { GossipMessage } from '../control-message.ts';
+import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.ts';
 import {
   bucketsFor,
   createDigestSyncRequest,
@@ -17,11 +17,11 @@ import {
   DIGEST_CHANNEL_NAME,
   hasStateToCompare,
   respondToDigests,
-} from './digest-sync.js';
-import { InitialSyncTracker } from './initial-sync-tracker.js';
-import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message-queue.js';
-import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './relay-only-channel.js';
-import { GossipSendQueue } from './send-queue.js';
+} from './digest-sync.ts';
+import { InitialSyncTracker } from './initial-sync-tracker.ts';
+import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message-queue.ts';
+import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './relay-only-channel.ts';
+import { GossipSendQueue } from './send-queue.ts';
 
 /**
  * Maximum number of gossip channels that this router relays for other peers without implementing

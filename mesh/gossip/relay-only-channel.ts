@@ -4,9 +4,9 @@
  * opaque, so loops are prevented by remembering a hash of each relayed payload.
  */
 import { hash } from 'node:crypto';
-import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { GossipData, PartialGossipChannel } from '../gossip-channel.js';
+import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { GossipData, PartialGossipChannel } from '../gossip-channel.ts';
 
 /**
  * How long the hash of a relayed payload is remembered for duplicate detection. This window must

@@ -1,13 +1,13 @@
 /** Finds the local IPv4 and IPv6 addresses for this host's list of endpoints. */
 import { existsSync, readFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
-import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
+import { type Ip, ipFamily, parseIp } from '../../lib/core/ip.ts';
 import {
   IPV6_ADDRESSES_FILE,
   type LocalIpv6Address,
   parseStableIpv6Addresses,
-} from '../../lib/core/stable-ipv6-addresses.js';
-import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
+} from '../../lib/core/stable-ipv6-addresses.ts';
+import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.ts';
 
 /**
  * One IPv4 and one IPv6 address from the ranges reserved for documentation (RFC 5737, RFC 3849).

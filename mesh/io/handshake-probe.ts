@@ -4,21 +4,21 @@
  * closes the connection, and does not report the probe as an error.
  */
 import { connect } from 'node:net';
-import { HOST_KEY_SEED_BYTES, HostKey } from '../../lib/core/crypto/host-key.js';
-import { ProtocolError } from '../../lib/core/errors.js';
-import { type Ip, ipFamily, parseEndpoint } from '../../lib/core/ip.js';
-import { UNKNOWN_PEER } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { createHandshakeCredentials } from '../members/handshake-credentials.js';
-import { Handshake } from '../peer/handshake.js';
-import { describeRangeMismatch } from '../peer/handshake-features.js';
-import { InputBuffer } from '../peer/input-buffer.js';
-import type { HandshakeOptions } from '../peer/key-exchange-common.js';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../lib/core/crypto/host-key.ts';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import { type Ip, ipFamily, parseEndpoint } from '../../lib/core/ip.ts';
+import { UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { createHandshakeCredentials } from '../members/handshake-credentials.ts';
+import { Handshake } from '../peer/handshake.ts';
+import { describeRangeMismatch } from '../peer/handshake-features.ts';
+import { InputBuffer } from '../peer/input-buffer.ts';
+import type { HandshakeOptions } from '../peer/key-exchange-common.ts';
 import {
   type Cipher,
   describeCipherMismatch,
   selectCommonCipher,
-} from '../peer/negotiate-cipher.js';
+} from '../peer/negotiate-cipher.ts';
 
 /** Probe timeout, which allows for three round trips and the key exchange on a busy host. */
 const LIMIT_MS = 5_000;

@@ -3,11 +3,11 @@
  * socket per local address, because receivers dial the source address of an announcement.
  */
 import { DgramAsPromised } from 'dgram-as-promised';
-import { errorCode, errorFields, errorText, WeaveError } from '../../lib/core/errors.js';
-import { type Ip, isIpv6, parseIpOrNull } from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { LocalIpv6Address } from '../../lib/core/stable-ipv6-addresses.js';
-import { listInterfaceAddresses } from './advertised-addresses.js';
+import { errorCode, errorFields, errorText, WeaveError } from '../../lib/core/errors.ts';
+import { type Ip, isIpv6, parseIpOrNull } from '../../lib/core/ip.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { LocalIpv6Address } from '../../lib/core/stable-ipv6-addresses.ts';
+import { listInterfaceAddresses } from './advertised-addresses.ts';
 
 /**
  * An organisation-local IPv4 multicast group (RFC 2365). A TTL of 1 keeps datagrams on the link.

@@ -2,19 +2,19 @@
  * Drives the mesh state machine with real sockets and the system clock. It feeds in network events,
  * performs the resulting actions, and keeps a timer for the next timeout.
  */
-import { equalBytes } from '../../lib/core/bytes.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { errorFields } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Mesh } from '../mesh.js';
-import type { MeshStatus } from '../mesh-status-types.js';
-import type { MeshAction } from '../mesh-types.js';
-import type { ResolvedTarget } from '../peer/configured-peers.js';
-import type { KnownPeer } from '../peer/known-neighbours.js';
-import type { PeerNameOwner } from '../peer/peer-name-conflict-resolver.js';
-import type { TcpTransport } from './tcp-transport.js';
+import { equalBytes } from '../../lib/core/bytes.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Mesh } from '../mesh.ts';
+import type { MeshStatus } from '../mesh-status-types.ts';
+import type { MeshAction } from '../mesh-types.ts';
+import type { ResolvedTarget } from '../peer/configured-peers.ts';
+import type { KnownPeer } from '../peer/known-neighbours.ts';
+import type { PeerNameOwner } from '../peer/peer-name-conflict-resolver.ts';
+import type { TcpTransport } from './tcp-transport.ts';
 
 /** Maximum timer delay. A cap is needed because setTimeout overflows at 2^31 ms. */
 const MAX_SLEEP_MS = 60_000;

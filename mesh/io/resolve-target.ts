@@ -1,16 +1,16 @@
 /** Resolves a user-supplied `host[:port]` target to IP addresses for the dialer. */
 import { lookup, Resolver } from 'node:dns/promises';
 import { setTimeout } from 'node:timers/promises';
-import { errorCode, errorText, RequestError } from '../../lib/core/errors.js';
+import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
 import {
   HOSTS_FILE,
   listManagedHostsLines,
   parseHostsLineNames,
-} from '../../lib/core/etc-hosts/host-entries.js';
-import { readRegularFileOrNull } from '../../lib/core/io/edit-file.js';
-import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import type { ResolvedTarget } from '../peer/configured-peers.js';
+} from '../../lib/core/etc-hosts/host-entries.ts';
+import { readRegularFileOrNull } from '../../lib/core/io/edit-file.ts';
+import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.ts';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import type { ResolvedTarget } from '../peer/configured-peers.ts';
 
 /**
  * How long to wait for getaddrinfo, which may be busy with other names, before querying DNS

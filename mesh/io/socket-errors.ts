@@ -3,9 +3,9 @@
  * example is `dial tcp :0->192.0.2.1:6783: connect: connection refused`
  * (spec/weave-net-2/http-api.md 7).
  */
-import { WeaveError } from '../../lib/core/errors.js';
-import { type Ip, isIpv6, joinHostPort, parseEndpoint } from '../../lib/core/ip.js';
-import type { DialError } from '../peer/dial-target.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { type Ip, isIpv6, joinHostPort, parseEndpoint } from '../../lib/core/ip.ts';
+import type { DialError } from '../peer/dial-target.ts';
 
 /** Error messages, keyed by Node.js error code. */
 const TEXTS: Readonly<Record<string, string>> = {

@@ -4,19 +4,19 @@
  * one. It closes the socket gracefully, so that the last message is delivered.
  */
 import type { Socket } from 'node:net';
-import { WeaveError } from '../../lib/core/errors.js';
-import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { noteBufferGarbage } from '../../lib/core/io/buffer-garbage.ts';
 import {
   fdOf,
   IPPROTO_TCP,
   TCP_USER_TIMEOUT,
   trySetIntSocketOption,
-} from '../../lib/sys/socket-options.js';
+} from '../../lib/sys/socket-options.ts';
 import {
   getUnacknowledgedBytes,
   limitUnsentBytes,
   readTcpAckState,
-} from '../../lib/sys/tcp-send-queue.js';
+} from '../../lib/sys/tcp-send-queue.ts';
 
 /**
  * Maximum size of one socket write. Small writes complete often enough to show that a slow peer is

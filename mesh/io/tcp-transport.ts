@@ -5,8 +5,8 @@
 
 import { once } from 'node:events';
 import { connect, createServer, type Server, Socket } from 'node:net';
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.ts';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
 import {
   type Endpoint,
   formatEndpoint,
@@ -17,21 +17,21 @@ import {
   parseEndpointIp,
   parseIp,
   parseIpOrNull,
-} from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
+} from '../../lib/core/ip.ts';
+import type { Logger } from '../../lib/core/log.ts';
 import {
   fdOf,
   IPPROTO_TCP,
   TCP_MAXSEG,
   trySetIntSocketOption,
-} from '../../lib/sys/socket-options.js';
-import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.js';
-import type { NewTcpConnection } from '../peer/connection.js';
-import type { DialError } from '../peer/dial-target.js';
-import type { DialAction } from '../peer/dialer.js';
-import { HappyEyeballs } from './happy-eyeballs.js';
-import { createListenError, describeDialFailure } from './socket-errors.js';
-import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.js';
+} from '../../lib/sys/socket-options.ts';
+import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.ts';
+import type { NewTcpConnection } from '../peer/connection.ts';
+import type { DialError } from '../peer/dial-target.ts';
+import type { DialAction } from '../peer/dialer.ts';
+import { HappyEyeballs } from './happy-eyeballs.ts';
+import { createListenError, describeDialFailure } from './socket-errors.ts';
+import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.ts';
 
 /**
  * Idle time before the kernel sends TCP keepalive probes. The mesh sends its own heartbeats at half

@@ -14,9 +14,9 @@
  * HMAC is only a checksum.
  */
 import { createHmac, timingSafeEqual } from 'node:crypto';
-import { ByteReader, ByteWriter, concatBytes } from '../../lib/core/bytes.js';
-import { WeaveError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { ByteReader, ByteWriter, concatBytes } from '../../lib/core/bytes.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 export const LAN_ANNOUNCEMENT_BYTES = 54;
 const MAC_BYTES = 32;

@@ -3,12 +3,12 @@
  * for this router. When it receives an announcement from a router that is not in the mesh yet, it
  * asks the dialer to connect to that router.
  */
-import { errorCode } from '../../lib/core/errors.js';
-import { formatEndpoint, type Ip } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../peer/configured-peers.js';
-import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import { formatEndpoint, type Ip } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../peer/configured-peers.ts';
+import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.ts';
 
 export interface MulticastDiscoveryOptions {
   readonly name: PeerName;

@@ -11,10 +11,10 @@ import {
   MAX_UNSUFFIXED_LABEL_CHARS,
   nameSuffixOf,
   toDnsLabel,
-} from '../../lib/core/domain-name.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { parseOrNull } from '../../lib/core/untrusted-text.js';
-import type { CertifiedName, HostCertificate } from './trust-record.js';
+} from '../../lib/core/domain-name.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import type { CertifiedName, HostCertificate } from './trust-record.ts';
 
 /** Marks a nickname that imitates a certified name. A certified name never contains a dot. */
 const UNCERTIFIED_SUFFIX = '.uncertified';

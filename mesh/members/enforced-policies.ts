@@ -21,11 +21,11 @@
  */
 
 import * as z from 'zod';
-import type { Logger } from '../../lib/core/log.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { NetworkMembership } from './network-membership.js';
-import { type PolicyEntry, RECORD_PREFIX } from './trust-record.js';
+import type { Logger } from '../../lib/core/log.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { NetworkMembership } from './network-membership.ts';
+import { type PolicyEntry, RECORD_PREFIX } from './trust-record.ts';
 
 /** Maximum number of superseded policy entries (status `lost`) to remember for warnings. */
 const MAX_LOST_ENTRIES = 2_000;

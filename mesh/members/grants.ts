@@ -6,11 +6,11 @@
  *
  * Source: spec/protocol.md 5.
  */
-import { getOrInsert } from '../../lib/core/caches.js';
-import { coversSubject, EVERY_SUBJECT, isGrantSubject } from '../../lib/core/grant.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { firstKeyIdOf, type HostCertificate, type PolicyEntry } from './trust-record.js';
-import type { TrustStore } from './trust-store.js';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { coversSubject, EVERY_SUBJECT, isGrantSubject } from '../../lib/core/grant.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { firstKeyIdOf, type HostCertificate, type PolicyEntry } from './trust-record.ts';
+import type { TrustStore } from './trust-store.ts';
 
 type Holder = Pick<HostCertificate, 'name' | 'publicKey' | 'ephemeral'>;
 

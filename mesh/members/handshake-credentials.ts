@@ -4,8 +4,8 @@
  * that was removed from the network still has both, so membership is checked separately after the
  * handshake.
  */
-import type { HostKey } from '../../lib/core/crypto/host-key.js';
-import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
+import type { HostKey } from '../../lib/core/crypto/host-key.ts';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.ts';
 
 export interface HandshakeCredentials {
   readonly hostKey: HostKey;

@@ -1,6 +1,6 @@
 /** Provides the members' keys to the components that sign, verify or encrypt messages. */
-import type { HostKey, isSignedBy } from '../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { HostKey, isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 export interface MemberKeyring {
   /** The local host's key pair. */

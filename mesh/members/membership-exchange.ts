@@ -14,25 +14,25 @@
  * that the trusted CA key signed. The peer's own certificate is not stored before the duplicate
  * name check has passed, because it could take the name from a running host.
  */
-import { equalBytes } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { equalBytes } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipHello,
   type MembershipMessage,
   type MembershipRefusalReason,
-} from './membership-messages.js';
-import type { AuthenticatedHost } from './membership-types.js';
-import type { NetworkMembership } from './network-membership.js';
+} from './membership-messages.ts';
+import type { AuthenticatedHost } from './membership-types.ts';
+import type { NetworkMembership } from './network-membership.ts';
 import {
   batchTrustRecords,
   computeHostKeyId,
   hasUnknownCriticalFlag,
   type TrustRecord,
-} from './trust-record.js';
+} from './trust-record.ts';
 
 /** The time limit for the whole exchange, which includes the duplicate name check. */
 const ADMISSION_TIMEOUT_MS = 10_000;

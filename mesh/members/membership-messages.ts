@@ -12,9 +12,9 @@
  *
  * Source: spec/protocol.md 5.4.
  */
-import { ByteReader, ByteWriter, fromHex, toHex } from '../../lib/core/bytes.js';
-import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.js';
-import { decodeTrustRecordList, encodeTrustRecordList, type TrustRecord } from './trust-record.js';
+import { ByteReader, ByteWriter, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.ts';
+import { decodeTrustRecordList, encodeTrustRecordList, type TrustRecord } from './trust-record.ts';
 
 const KINDS = ['hello', 'records', 'accept', 'refuse', 'name-free', 'stored'] as const;
 const REASONS = [

@@ -1,12 +1,12 @@
 /** Defines the types of the API for reading and changing the network's membership. */
 
-import type { HostKey } from '../../lib/core/crypto/host-key.js';
-import type { NetworkPassword } from '../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { SignatureVerifier } from './keyring.js';
-import type { SerialRange } from './serial-ranges.js';
-import type { PolicyEntry, TrustRecord, UnknownCertificateFields } from './trust-record.js';
+import type { HostKey } from '../../lib/core/crypto/host-key.ts';
+import type { NetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { SignatureVerifier } from './keyring.ts';
+import type { SerialRange } from './serial-ranges.ts';
+import type { PolicyEntry, TrustRecord, UnknownCertificateFields } from './trust-record.ts';
 
 /** The peer name and public key of a host that has proved that it has the matching private key. */
 export interface AuthenticatedHost {

@@ -8,24 +8,24 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.js';
-import { type HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.js';
+import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { type HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.ts';
 import {
   CA_SEED_BYTES,
   formatNetworkPassword,
   type NetworkPassword,
   parseNetworkPassword,
-} from '../../lib/core/crypto/network-password.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { DecodeError, RequestError } from '../../lib/core/errors.js';
-import { EVERY_SUBJECT } from '../../lib/core/grant.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+} from '../../lib/core/crypto/network-password.ts';
+import { toDnsLabel } from '../../lib/core/domain-name.ts';
+import { DecodeError, RequestError } from '../../lib/core/errors.ts';
+import { EVERY_SUBJECT } from '../../lib/core/grant.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   CertifiedHostNames,
   isConfirmedName,
   listHostNameCandidates,
-} from './certified-host-names.js';
+} from './certified-host-names.ts';
 import {
   createGrant,
   formatFullGrantKey,
@@ -34,9 +34,9 @@ import {
   hostHolder,
   listNamedHolders,
   tokenHolder,
-} from './grants.js';
-import type { HandshakeCredentials } from './handshake-credentials.js';
-import type { MemberKeyring } from './keyring.js';
+} from './grants.ts';
+import type { HandshakeCredentials } from './handshake-credentials.ts';
+import type { MemberKeyring } from './keyring.ts';
 import type {
   AuthenticatedHost,
   JoinGrant,
@@ -51,8 +51,8 @@ import type {
   RotationOptions,
   StoredMembershipState,
   UsedJoinToken,
-} from './membership-types.js';
-import { type CertificateSerial, SerialRanges, toSerialRange } from './serial-ranges.js';
+} from './membership-types.ts';
+import { type CertificateSerial, SerialRanges, toSerialRange } from './serial-ranges.ts';
 import {
   type CertifiedName,
   computeHostKeyId,
@@ -69,7 +69,7 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from './trust-record.js';
+} from './trust-record.ts';
 import {
   type CertifiedHostKey,
   formatPolicyKey,
@@ -78,7 +78,7 @@ import {
   type StoredKeyRevocation,
   TRUST_STORE_LIMITS,
   TrustStore,
-} from './trust-store.js';
+} from './trust-store.ts';
 
 export interface PolicyChange extends Pick<PolicyEntry, 'type' | 'text' | 'isActive'> {
   /**

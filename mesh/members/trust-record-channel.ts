@@ -6,23 +6,23 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import type {
   DigestSyncState,
   GossipData,
   PartialGossipChannel,
   TopologyGossipSender,
-} from '../gossip-channel.js';
-import type { NetworkMembership } from './network-membership.js';
+} from '../gossip-channel.ts';
+import type { NetworkMembership } from './network-membership.ts';
 import {
   batchTrustRecords,
   decodeTrustRecordList,
   encodeTrustRecordList,
   type TrustRecord,
-} from './trust-record.js';
-import { isVoidRecord } from './trust-store.js';
+} from './trust-record.ts';
+import { isVoidRecord } from './trust-store.ts';
 
 /**
  * How long to wait after a membership change before comparing digests with the neighbours. The

@@ -33,19 +33,19 @@ import {
   encodeUtf8,
   fromHex,
   toHex,
-} from '../../lib/core/bytes.js';
+} from '../../lib/core/bytes.ts';
 import {
   extractX25519PublicKey,
   HOST_KEY_BYTES,
   SIGNATURE_BYTES,
   SIGNING_KEY_BYTES,
   type SigningKey,
-} from '../../lib/core/crypto/host-key.js';
-import { isCertifiableHostName } from '../../lib/core/domain-name.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { SignatureVerifier } from './keyring.js';
-import type { CertificateSerial, SerialRange } from './serial-ranges.js';
+} from '../../lib/core/crypto/host-key.ts';
+import { isCertifiableHostName } from '../../lib/core/domain-name.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { SignatureVerifier } from './keyring.ts';
+import type { CertificateSerial, SerialRange } from './serial-ranges.ts';
 
 /**
  * Maximum size of a trust record. The largest valid record, a snapshot of the complete membership

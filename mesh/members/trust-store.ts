@@ -12,10 +12,10 @@
  * taken its place. The void serials only grow too, so hosts with the same CA key converge
  * regardless of the order in which records arrive.
  */
-import { equalBytes, fromHex } from '../../lib/core/bytes.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { SignatureVerifier } from './keyring.js';
-import { type SerialRange, SerialRanges } from './serial-ranges.js';
+import { equalBytes, fromHex } from '../../lib/core/bytes.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { SignatureVerifier } from './keyring.ts';
+import { type SerialRange, SerialRanges } from './serial-ranges.ts';
 import {
   type CaKeyLink,
   type CertifiedName,
@@ -30,7 +30,7 @@ import {
   type TrustEntry,
   type TrustRecord,
   type UnknownCertificateFields,
-} from './trust-record.js';
+} from './trust-record.ts';
 
 /**
  * Maximum number and total size of the stored trust records. Only admin hosts can create records,

@@ -12,20 +12,20 @@
  * addresses instead.
  * Source: spec/protocol.md 10.3.
  */
-import { concatBytes } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { type Endpoint, ipFamily } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { concatBytes } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { type Endpoint, ipFamily } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
-} from '../gossip-channel.js';
-import type { HostEndpoints } from './host-endpoints.js';
-import { isCarrierNat, isSymmetricNat, type NatCandidate } from './nat-candidates.js';
-import type { PairKeyExchangeResult } from './pair-key-exchange.js';
-import type { StreamEvent, StreamPort } from './stream-port.js';
+} from '../gossip-channel.ts';
+import type { HostEndpoints } from './host-endpoints.ts';
+import { isCarrierNat, isSymmetricNat, type NatCandidate } from './nat-candidates.ts';
+import type { PairKeyExchangeResult } from './pair-key-exchange.ts';
+import type { StreamEvent, StreamPort } from './stream-port.ts';
 
 const DIRECT_CHANNEL = 'direct';
 const KIND = { go: 0, reset: 1 } as const;

@@ -4,7 +4,7 @@
  * hint, like an ICE candidate (RFC 8445): the handshake proves which host is there.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { ByteReader } from '../../lib/core/bytes.js';
+import { ByteReader } from '../../lib/core/bytes.ts';
 import {
   cidrContains,
   type Endpoint,
@@ -14,23 +14,23 @@ import {
   isPrivateAddress,
   parseEndpoint,
   parseEndpointIp,
-} from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { SessionTable } from '../peer/session-table.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
+} from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { SessionTable } from '../peer/session-table.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.ts';
 import {
   findPrivatelyLinkedPeers,
   isValidRemote,
   toDiallableAddress,
-} from '../topology/link-address.js';
-import type { PeerEntry } from '../topology/peer-entry.js';
+} from '../topology/link-address.ts';
+import type { PeerEntry } from '../topology/peer-entry.ts';
 import {
   encodeNatCandidates,
   MAX_PORTS,
   type NatCandidate,
   readNatCandidates,
-} from './nat-candidates.js';
+} from './nat-candidates.ts';
 
 /** Maximum number of observed addresses in a list, and of local ones. */
 const MAX_PER_KIND = 4;

@@ -9,8 +9,8 @@
  *   address  4 or 16 bytes
  *   port     2 bytes, big-endian
  */
-import { type ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
+import { type ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
 import {
   cidrContains,
   type Endpoint,
@@ -19,7 +19,7 @@ import {
   ipFromBytes,
   isIpv6,
   parseCidr,
-} from '../../lib/core/ip.js';
+} from '../../lib/core/ip.ts';
 
 export interface NatCandidate extends Endpoint {
   /**

@@ -28,26 +28,26 @@ import {
   concatBytes,
   encodeUtf8,
   equalBytes,
-} from '../../lib/core/bytes.js';
-import { computeHostId, extractX25519PublicKey } from '../../lib/core/crypto/host-key.js';
+} from '../../lib/core/bytes.ts';
+import { computeHostId, extractX25519PublicKey } from '../../lib/core/crypto/host-key.ts';
 import {
   KeyDerivationLabel,
   NOISE_KK_PATTERN,
   NoiseHandshake,
-} from '../../lib/core/crypto/noise.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+} from '../../lib/core/crypto/noise.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
-} from '../gossip-channel.js';
-import type { MemberKeyring } from '../members/keyring.js';
-import type { PairKey } from '../overlay-transport.js';
-import { CHACHA, type Cipher, selectCommonCipher } from '../peer/negotiate-cipher.js';
-import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './nat-candidates.js';
+} from '../gossip-channel.ts';
+import type { MemberKeyring } from '../members/keyring.ts';
+import type { PairKey } from '../overlay-transport.ts';
+import { CHACHA, type Cipher, selectCommonCipher } from '../peer/negotiate-cipher.ts';
+import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './nat-candidates.ts';
 
 const PAIR_CHANNEL = 'pair';
 const KIND = { request: 0, response: 1, mtu: 2 } as const;

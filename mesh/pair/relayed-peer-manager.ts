@@ -5,23 +5,23 @@
  * before they reach the data plane.
  */
 
-import { type Endpoint, formatEndpoint, isIpv6 } from '../../lib/core/ip.js';
-import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { ForcedTcpList } from '../forced-tcp.js';
-import type { MeshAction, MeshOptions } from '../mesh-types.js';
-import type { ForwardingTables, SealingPolicy } from '../overlay-transport.js';
-import { createLocalCloseReason, UNUSED } from '../peer/close-reasons.js';
-import type { AdmittedSession } from '../peer/session-table.js';
-import type { SessionLifecycle } from '../session-lifecycle.js';
-import type { LinkAvoidance } from '../topology/link-avoidance.js';
-import type { TransportSelector } from '../transport-selector.js';
-import { HolePunchManager } from './hole-punch-manager.js';
-import type { HostEndpoints } from './host-endpoints.js';
-import { listLocalNatCandidates, type NatCandidate } from './nat-candidates.js';
-import { PairKeyExchange } from './pair-key-exchange.js';
-import { type StreamEvent, StreamPort } from './stream-port.js';
+import { type Endpoint, formatEndpoint, isIpv6 } from '../../lib/core/ip.ts';
+import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { ForcedTcpList } from '../forced-tcp.ts';
+import type { MeshAction, MeshOptions } from '../mesh-types.ts';
+import type { ForwardingTables, SealingPolicy } from '../overlay-transport.ts';
+import { createLocalCloseReason, UNUSED } from '../peer/close-reasons.ts';
+import type { AdmittedSession } from '../peer/session-table.ts';
+import type { SessionLifecycle } from '../session-lifecycle.ts';
+import type { LinkAvoidance } from '../topology/link-avoidance.ts';
+import type { TransportSelector } from '../transport-selector.ts';
+import { HolePunchManager } from './hole-punch-manager.ts';
+import type { HostEndpoints } from './host-endpoints.ts';
+import { listLocalNatCandidates, type NatCandidate } from './nat-candidates.ts';
+import { PairKeyExchange } from './pair-key-exchange.ts';
+import { type StreamEvent, StreamPort } from './stream-port.ts';
 
 const PATH_UNWANTED = createLocalCloseReason(
   'unused',

@@ -18,15 +18,15 @@ import {
   encodeUtf8,
   equalBytes,
   wipeBytes,
-} from '../../lib/core/bytes.js';
-import { extractX25519PublicKey } from '../../lib/core/crypto/host-key.js';
-import { DecodeError, WeaveError } from '../../lib/core/errors.js';
-import { type Endpoint, formatEndpoint } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { MemberKeyring } from '../members/keyring.js';
-import { MAX_SEGMENT_DATA_BYTES, ReliableStream, type Segment } from './reliable-stream.js';
+} from '../../lib/core/bytes.ts';
+import { extractX25519PublicKey } from '../../lib/core/crypto/host-key.ts';
+import { DecodeError, WeaveError } from '../../lib/core/errors.ts';
+import { type Endpoint, formatEndpoint } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { MemberKeyring } from '../members/keyring.ts';
+import { MAX_SEGMENT_DATA_BYTES, ReliableStream, type Segment } from './reliable-stream.ts';
 
 /** The kinds of datagram. The wire format has the index in this list. */
 const KINDS = ['hello', 'welcome', 'data', 'ack', 'end', 'reset'] as const;

@@ -9,10 +9,10 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { listBusiestSourceEntries } from '../../lib/core/busiest-source.js';
-import { concatBytes } from '../../lib/core/bytes.js';
-import { computeRateLimitKey, TokenBucket } from '../../lib/core/rate-limits.js';
-import type { NewTcpConnection } from './connection.js';
+import { listBusiestSourceEntries } from '../../lib/core/busiest-source.ts';
+import { concatBytes } from '../../lib/core/bytes.ts';
+import { computeRateLimitKey, TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { NewTcpConnection } from './connection.ts';
 
 export const ACCEPT_RATE_LIMIT_BURST = 20;
 export const ACCEPT_INTERVAL_MS = 50;

@@ -4,7 +4,7 @@
  * Source of the Weave Net 2 messages: spec/weave-net-2/http-api.md 7,
  * spec/weave-net-2/wire-protocol.md 3.
  */
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
 
 export interface CloseReason {
   /** A stable kebab-case code for counters and logs. */

@@ -3,8 +3,8 @@
  * to several addresses, usually one per family. Together they form one dial target, which is keyed
  * by the first address.
  */
-import { formatEndpoint, type Ip, parseEndpoint, parseIpOrNull } from '../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+import { formatEndpoint, type Ip, parseEndpoint, parseIpOrNull } from '../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 
 /**
  * Prefix that identifies dial targets found by LAN discovery. It cannot clash with a host name,

@@ -4,17 +4,17 @@
  * they keep the same connection.
  * Source: spec/weave-net-2/wire-protocol.md 3.10, 3.11.
  */
-import { isIpv6, parseEndpointIp } from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import type { DataCipher } from '../overlay-transport.js';
+import { isIpv6, parseEndpointIp } from '../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import type { DataCipher } from '../overlay-transport.ts';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
   type CloseReason,
   createLocalCloseReason,
-} from './close-reasons.js';
-import { type Cipher, describeCipherMismatch, selectCommonCipher } from './negotiate-cipher.js';
+} from './close-reasons.ts';
+import { type Cipher, describeCipherMismatch, selectCommonCipher } from './negotiate-cipher.ts';
 
 /** The properties of the new connection that admission depends on. */
 export interface AdmissionRequest {

@@ -6,7 +6,7 @@
  * of this host's disk can sign anything that this host can. It takes either a revocation that an
  * admin signed, or a name conflict together with local evidence that this host caused it.
  */
-import type { NetworkMembership } from '../members/network-membership.js';
+import type { NetworkMembership } from '../members/network-membership.ts';
 
 /** What this host knows about its own identity without relying on any peer. */
 export interface LocalIdentityProvenance {

@@ -1,7 +1,7 @@
 /** The connection state and retry backoff of one dial target. */
 
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** Backoff before the second attempt, before jitter is applied. */
 export const INITIAL_DIAL_BACKOFF_MS = 2_000;

@@ -26,22 +26,22 @@ import {
   isPrivateAddress,
   parseEndpoint,
   parseEndpointIp,
-} from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import type { Random } from '../../lib/core/random.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { PeerPresence } from '../records/peer-presence-tracker.js';
-import { isValidRemote, toDiallableAddress } from '../topology/link-address.js';
-import type { LinkSelection } from '../topology/link-selector.js';
-import type { PeerLink } from '../topology/peer-entry.js';
-import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.js';
+} from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { PeerPresence } from '../records/peer-presence-tracker.ts';
+import { isValidRemote, toDiallableAddress } from '../topology/link-address.ts';
+import type { LinkSelection } from '../topology/link-selector.ts';
+import type { PeerLink } from '../topology/peer-entry.ts';
+import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.ts';
 import {
   type ConfiguredPeer,
   ConfiguredPeers,
   LAN_TARGET_PREFIX,
   type ResolvedTarget,
-} from './configured-peers.js';
+} from './configured-peers.ts';
 import {
   BACKOFF_RESET_AFTER_MS,
   DIAL_BACKOFF_PER_TARGET_MS,
@@ -54,9 +54,9 @@ import {
   OUTAGE_CODES,
   OUTAGE_REDIAL,
   SELF_DIAL_BACKOFF_MS,
-} from './dial-target.js';
-import { KnownNeighbours, type KnownPeer } from './known-neighbours.js';
-import { TargetOwners } from './target-owners.js';
+} from './dial-target.ts';
+import { KnownNeighbours, type KnownPeer } from './known-neighbours.ts';
+import { TargetOwners } from './target-owners.ts';
 
 type Endpoints = readonly (Endpoint & { readonly isObserved: boolean })[];
 

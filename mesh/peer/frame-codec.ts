@@ -6,11 +6,11 @@
  *
  * Source: spec/weave-net-2/wire-protocol.md 3.6, 3.7.
  */
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/sizes.js';
-import { ProtocolError } from '../../lib/core/errors.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
-import type { InputBuffer } from './input-buffer.js';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { SECRETBOX_OVERHEAD_BYTES } from '../../lib/core/crypto/sizes.ts';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
+import type { InputBuffer } from './input-buffer.ts';
 
 /** The cipher state for each direction of a session. Rekeying replaces both. */
 export interface SessionCiphers {

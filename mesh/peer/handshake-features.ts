@@ -3,31 +3,31 @@
  * values are strings.
  * Source: spec/weave-net-2/wire-protocol.md 3.5.
  */
-import { ProtocolError } from '../../lib/core/errors.js';
-import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
-import { formatCidr, parseCidr } from '../../lib/core/ip.js';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.ts';
+import { formatCidr, parseCidr } from '../../lib/core/ip.ts';
 import {
   formatPeerName,
   type PeerName,
   parsePeerName,
   UNKNOWN_PEER,
-} from '../../lib/core/peer-name.js';
-import { parseOrNull, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
-import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digest-sync.js';
+} from '../../lib/core/peer-name.ts';
+import { parseOrNull, toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { DIGEST_PROTOCOL_VERSION, DIGEST_SYNC_FEATURE_KEY } from '../gossip/digest-sync.ts';
 import {
   FULL_MESH_LIMIT_FEATURE_KEY,
   parseFullMeshLimitHandshakeField,
-} from '../topology/link-selector.js';
-import type { PeerIdentity } from '../topology/peer-entry.js';
+} from '../topology/link-selector.ts';
+import type { PeerIdentity } from '../topology/peer-entry.ts';
 import {
   OPEN_CONNECTIONS_FEATURE_KEY,
   parseOpenConnectionsHandshakeField,
-} from './detect-stale-connection.js';
-import { CIPHERS_FEATURE_KEY, type Cipher } from './negotiate-cipher.js';
+} from './detect-stale-connection.ts';
+import { CIPHERS_FEATURE_KEY, type Cipher } from './negotiate-cipher.ts';
 import {
   NAME_PRIORITY_FEATURE_KEY,
   parseNamePriorityHandshakeField,
-} from './peer-name-conflict-resolver.js';
+} from './peer-name-conflict-resolver.ts';
 
 export interface HandshakeFeatureOptions {
   readonly identity: PeerIdentity;

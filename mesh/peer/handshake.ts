@@ -7,19 +7,19 @@
  * The key exchange then continues in `key-exchange-v3.ts` or `legacy/key-exchange.ts`.
  * Source: spec/weave-net-2/wire-protocol.md 3.2.
  */
-import { concatBytes, encodeUtf8, equalBytes } from '../../lib/core/bytes.js';
-import { ProtocolError } from '../../lib/core/errors.js';
-import type { Random } from '../../lib/core/random.js';
-import type { InputBuffer } from './input-buffer.js';
+import { concatBytes, encodeUtf8, equalBytes } from '../../lib/core/bytes.ts';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { InputBuffer } from './input-buffer.ts';
 import type {
   HandshakeOptions,
   HandshakeResult,
   KeyExchange,
   KeyExchangeDeps,
   ProtocolVersion,
-} from './key-exchange-common.js';
-import { V3KeyExchange } from './key-exchange-v3.js';
-import { LegacyKeyExchange } from './legacy/key-exchange.js';
+} from './key-exchange-common.ts';
+import { V3KeyExchange } from './key-exchange-v3.ts';
+import { LegacyKeyExchange } from './legacy/key-exchange.ts';
 
 const UPGRADE_HINT = '; protocol 1 is not supported, so upgrade the peer to Weave Net 2 or later';
 const ACCEPT_LEGACY_HINT =

@@ -4,7 +4,7 @@
  * buffer grows only as bytes arrive, so a peer cannot force a large allocation by sending a large
  * length prefix.
  */
-import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
 
 const INITIAL_BYTES = 4096;
 /** A buffer that has grown beyond this size is shrunk once its contents have been consumed. */

@@ -2,17 +2,17 @@
  * Types and helpers shared by the two key exchanges that can follow the protocol header:
  * `key-exchange-v3.ts` (protocol 3) and `legacy/key-exchange.ts` (protocol 2).
  */
-import { ProtocolError } from '../../lib/core/errors.js';
-import type { Random } from '../../lib/core/random.js';
-import type { HandshakeCredentials } from '../members/handshake-credentials.js';
-import type { FrameCodec } from './frame-codec.js';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { HandshakeCredentials } from '../members/handshake-credentials.ts';
+import type { FrameCodec } from './frame-codec.ts';
 import {
   buildHandshakeFeatureMap,
   type HandshakeFeatureMap,
   type HandshakeFeatureOptions,
   type ParsedHandshakeFeatures,
-} from './handshake-features.js';
-import type { InputBuffer } from './input-buffer.js';
+} from './handshake-features.ts';
+import type { InputBuffer } from './input-buffer.ts';
 
 export type ProtocolVersion = 2 | 3;
 

@@ -23,29 +23,29 @@
  *
  * Source: spec/protocol.md 4.4.
  */
-import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
-import { Cpace, deriveCpaceGenerator, deriveKey } from '../../lib/core/crypto/cpace.js';
-import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.js';
-import { isGuessablePsk } from '../../lib/core/crypto/network-password.js';
+import { ByteReader, ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { Cpace, deriveCpaceGenerator, deriveKey } from '../../lib/core/crypto/cpace.ts';
+import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.ts';
+import { isGuessablePsk } from '../../lib/core/crypto/network-password.ts';
 import {
   KeyDerivationLabel,
   NOISE_XX_FIRST_MESSAGE_BYTES,
   NOISE_XX_PATTERN,
   NoiseHandshake,
-} from '../../lib/core/crypto/noise.js';
-import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.js';
-import type { HandshakeCredentials } from '../members/handshake-credentials.js';
-import { createWrongPasswordError, FrameCodec } from './frame-codec.js';
-import { decodeFeatures, encodeFeatures, parseFeatures } from './handshake-features.js';
-import type { InputBuffer } from './input-buffer.js';
+} from '../../lib/core/crypto/noise.ts';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
+import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
+import type { HandshakeCredentials } from '../members/handshake-credentials.ts';
+import { createWrongPasswordError, FrameCodec } from './frame-codec.ts';
+import { decodeFeatures, encodeFeatures, parseFeatures } from './handshake-features.ts';
+import type { InputBuffer } from './input-buffer.ts';
 import {
   buildLocalFeatureMap,
   type HandshakeOptions,
   type HandshakeResult,
   type KeyExchange,
   type KeyExchangeDeps,
-} from './key-exchange-common.js';
+} from './key-exchange-common.ts';
 
 const CHANNEL = encodeUtf8('weave-net 3');
 const NOTHING = new Uint8Array(0);

@@ -2,8 +2,8 @@
  * Remembers current and former neighbours and their addresses. The list survives restarts. This
  * lets a host that has lost all its connections redial its neighbours.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PeerPresence } from '../records/peer-presence-tracker.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PeerPresence } from '../records/peer-presence-tracker.ts';
 
 /** Maximum number of neighbours remembered. The oldest is evicted first. */
 const MAX_NEIGHBOURS = 256;

@@ -1,9 +1,9 @@
 /** Turns the result of a failed membership check into the close reason that the user sees. */
-import { formatPeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import type { MembershipRejection } from '../members/membership-exchange.js';
-import { type CloseReason, createLocalCloseReason } from './close-reasons.js';
-import type { PeerHandshakeInfo } from './connection.js';
+import { formatPeerName } from '../../lib/core/peer-name.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import type { MembershipRejection } from '../members/membership-exchange.ts';
+import { type CloseReason, createLocalCloseReason } from './close-reasons.ts';
+import type { PeerHandshakeInfo } from './connection.ts';
 
 export function closeReasonForRejection(
   { name, nickname }: Pick<PeerHandshakeInfo, 'name' | 'nickname'>,

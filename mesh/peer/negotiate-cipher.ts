@@ -5,8 +5,8 @@
  *
  * The feature map is encrypted, which prevents cipher downgrade attacks.
  */
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import type { DataCipher } from '../overlay-transport.js';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import type { DataCipher } from '../overlay-transport.ts';
 
 export type Cipher = Exclude<DataCipher, 'none'>;
 

@@ -25,19 +25,19 @@ import {
   decodeUtf8,
   encodeUtf8,
   equalBytes,
-} from '../../lib/core/bytes.js';
-import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { sh } from '../../lib/core/shell.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.js';
-import type { GossipSender, PartialGossipChannel } from '../gossip-channel.js';
-import { PEER_NAME_CONFLICT } from '../problems.js';
-import { toSafeLinkAddress } from '../topology/link-address.js';
-import type { IdentityChallenge } from './decide-identity-reset.js';
+} from '../../lib/core/bytes.ts';
+import { type HostKey, isSignedBy, SIGNATURE_BYTES } from '../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { type OpaqueGossipData, RelayOnlyGossipChannel } from '../gossip/relay-only-channel.ts';
+import type { GossipSender, PartialGossipChannel } from '../gossip-channel.ts';
+import { PEER_NAME_CONFLICT } from '../problems.ts';
+import { toSafeLinkAddress } from '../topology/link-address.ts';
+import type { IdentityChallenge } from './decide-identity-reset.ts';
 
 /**
  * The handshake feature in which a router announces its name priority. If two hosts have the same

@@ -13,15 +13,15 @@
  * with the new key immediately after it has sent its last message in the diagram. The receiver
  * therefore always has a key before anything encrypted with that key arrives.
  */
-import { ByteWriter, concatBytes, encodeUtf8, viewOf } from '../../lib/core/bytes.js';
+import { ByteWriter, concatBytes, encodeUtf8, viewOf } from '../../lib/core/bytes.ts';
 import {
   KeyDerivationLabel,
   NOISE_KK_PATTERN,
   NoiseHandshake,
   type NoiseOptions,
-} from '../../lib/core/crypto/noise.js';
-import { ProtocolError } from '../../lib/core/errors.js';
-import type { SessionCiphers } from './frame-codec.js';
+} from '../../lib/core/crypto/noise.ts';
+import { ProtocolError } from '../../lib/core/errors.ts';
+import type { SessionCiphers } from './frame-codec.ts';
 
 /**
  * Interval between rekeys. Idle sessions rekey too. Rekeying is cheap, and even an idle session may

@@ -2,10 +2,10 @@
  * The table of all sessions, indexed by connection ID and by peer. It also enforces the limits that
  * apply to all sessions combined.
  */
-import type { Endpoint, Family } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Connection, NewTcpConnection, PeerHandshakeInfo } from './connection.js';
-import type { DialError } from './dial-target.js';
+import type { Endpoint, Family } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Connection, NewTcpConnection, PeerHandshakeInfo } from './connection.ts';
+import type { DialError } from './dial-target.ts';
 
 /**
  * Maximum number of concurrent inbound handshakes. If the limit is exceeded, the oldest handshake

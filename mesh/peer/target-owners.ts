@@ -3,10 +3,10 @@
  * addresses of replaced hosts. A replacement has its predecessor's peer name but another key, so
  * the name alone cannot tell it from a host that has moved and may return.
  */
-import { type Ip, parseEndpointIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { parseTargetHost } from '../../lib/core/peer-target-address.js';
-import type { ConfiguredPeer } from './configured-peers.js';
+import { type Ip, parseEndpointIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { parseTargetHost } from '../../lib/core/peer-target-address.ts';
+import type { ConfiguredPeer } from './configured-peers.ts';
 
 interface TargetOwner {
   readonly peer: PeerName;

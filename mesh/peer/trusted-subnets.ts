@@ -2,9 +2,9 @@
  * Implements `--trusted-subnets`, which disables data encryption between hosts in the listed
  * subnets.
  */
-import { type Cidr, cidrContains, parseEndpointIp, parseIpOrNull } from '../../lib/core/ip.js';
-import type { PeerHandshakeInfo } from './connection.js';
-import type { Session } from './session-table.js';
+import { type Cidr, cidrContains, parseEndpointIp, parseIpOrNull } from '../../lib/core/ip.ts';
+import type { PeerHandshakeInfo } from './connection.ts';
+import type { Session } from './session-table.ts';
 
 /** Returns true if the address, given as `ip:port` or a bare IP address, is in a trusted subnet. */
 export function isTrustedAddress(subnets: readonly Cidr[], remoteAddr: string): boolean {

@@ -16,9 +16,9 @@
  *                  ‖ version of that host's state record 6
  *   roll call      for each host: peer name 6
  */
-import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.js';
+import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.ts';
 
 /**
  * The presence of a peer:

@@ -10,21 +10,21 @@
  */
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
-import { equalBytes, toHex } from '../../lib/core/bytes.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import { equalBytes, toHex } from '../../lib/core/bytes.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   type DigestSyncState,
   type GossipChannel,
   type GossipData,
   type GossipSender,
   NOOP_GOSSIP_SENDER,
-} from '../gossip-channel.js';
-import type { MemberKeyring, SignatureVerifier } from '../members/keyring.js';
+} from '../gossip-channel.ts';
+import type { MemberKeyring, SignatureVerifier } from '../members/keyring.ts';
 import {
   computeRecordDigest,
   decodeSignedRecords,
@@ -40,7 +40,7 @@ import {
   type RecordSubscriber,
   type SignedRecord,
   signRecord,
-} from './signed-record.js';
+} from './signed-record.ts';
 
 /**
  * How long a host's records are kept after it becomes unreachable. The delay prevents a brief

@@ -9,10 +9,10 @@
  * has been in contact with the network. Nor may the `names` records, which select the addresses in
  * access rules and must end when their host becomes unreachable.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PeerPresenceTracker } from './peer-presence-tracker.js';
-import { type RecordStore, sizeOfRecord } from './record-store.js';
-import { HOST_RECORD_TYPE, type SignedRecord } from './signed-record.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PeerPresenceTracker } from './peer-presence-tracker.ts';
+import { type RecordStore, sizeOfRecord } from './record-store.ts';
+import { HOST_RECORD_TYPE, type SignedRecord } from './signed-record.ts';
 
 /**
  * Maximum total size of the saved records, which is enough for about 10,000 containers. The hosts

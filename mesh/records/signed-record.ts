@@ -10,11 +10,11 @@
  * The signature covers the label "weave-net 3 host record" and the record without its signature. In
  * a network without a password, hosts have no keys and the signature is empty.
  */
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.js';
-import type { HostKey, isSignedBy } from '../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
+import type { HostKey, isSignedBy } from '../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /**
  * Record types from this value upwards are persistent: they are kept for as long as the publishing

@@ -21,15 +21,15 @@
  * wrong base version. Versions, counts and indexes are LEB128 integers. Strings have a u16 length
  * prefix.
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { type DecodedPeer, MAX_CONNECTIONS_PER_PEER } from './legacy-topology-codec.js';
-import { toSafeLinkAddress } from './link-address.js';
-import type { PeerEntry, PeerLink } from './peer-entry.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { type DecodedPeer, MAX_CONNECTIONS_PER_PEER } from './legacy-topology-codec.ts';
+import { toSafeLinkAddress } from './link-address.ts';
+import type { PeerEntry, PeerLink } from './peer-entry.ts';
 
 /** An update that contains a peer's complete entry. */
 interface CompleteTopologyEntry {

@@ -2,15 +2,15 @@
  * Tracks recent changes to a topology entry, so that up-to-date neighbours can be sent a delta
  * instead of the complete entry.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   computeTopologyEntryChecksum,
   type TopologyEntryDelta,
   type TopologyEntryUpdate,
   truncateUid,
-} from './compact-topology-codec.js';
-import type { DecodedPeer } from './legacy-topology-codec.js';
-import type { PeerEntry } from './peer-entry.js';
+} from './compact-topology-codec.ts';
+import type { DecodedPeer } from './legacy-topology-codec.ts';
+import type { PeerEntry } from './peer-entry.ts';
 
 /**
  * Maximum number of link changes to remember for one peer's topology entry. A neighbour that has

@@ -9,9 +9,9 @@
  * The record contains the limit as a 64-bit unsigned integer. If a host has published no record,
  * its limit is HEADROOM. A host's version only gets that high during an attack.
  */
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.ts';
 
 /**
  * The initial limit on the version number of a host's topology entry, and the amount by which the

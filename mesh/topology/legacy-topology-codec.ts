@@ -3,13 +3,13 @@
  * peer, a summary and a list of connections. An update with no peers is zero bytes long.
  * Source: spec/weave-net-2/wire-protocol.md 2.3, 6.1.
  */
-import { DecodeError } from '../../lib/core/errors.js';
-import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../lib/core/peer-name.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { toSafeLinkAddress } from './link-address.js';
-import type { PeerEntry, PeerLink } from './peer-entry.js';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../lib/core/peer-name.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { toSafeLinkAddress } from './link-address.ts';
+import type { PeerEntry, PeerLink } from './peer-entry.ts';
 
 /**
  * A peer's entry as decoded from a topology update. If the sender knows the peer only from other

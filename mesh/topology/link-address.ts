@@ -20,9 +20,9 @@ import {
   parseCidr,
   parseEndpoint,
   parseEndpointIp,
-} from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PeerEntry, PeerLink } from './peer-entry.js';
+} from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PeerEntry, PeerLink } from './peer-entry.ts';
 
 type LinkAddress = Pick<PeerLink, 'remoteTcpAddr' | 'outbound'>;
 

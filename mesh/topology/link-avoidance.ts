@@ -15,20 +15,20 @@
  * peer. It is then in reserve: it carries its two ends' own frames, but those of no other host.
  */
 
-import type { RateLimitedLog } from '../../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
+import type { RateLimitedLog } from '../../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import {
   GOOD_LINK_COST_MS,
   LAST_RESORT_COST_MS,
   type LinkCost,
   type LinkCostSource,
-} from '../overlay-transport.js';
-import type { RecordPubSub } from '../records/signed-record.js';
-import { isPunchedLink } from './link-address.js';
-import { describeLinkCost, LinkCostTable } from './link-costs.js';
-import type { Routes } from './routes.js';
-import type { Topology } from './topology.js';
+} from '../overlay-transport.ts';
+import type { RecordPubSub } from '../records/signed-record.ts';
+import { isPunchedLink } from './link-address.ts';
+import { describeLinkCost, LinkCostTable } from './link-costs.ts';
+import type { Routes } from './routes.ts';
+import type { Topology } from './topology.ts';
 
 /**
  * A link is avoided when it costs more than LEAVE_RATIO times as much as another path. It is used

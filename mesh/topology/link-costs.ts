@@ -5,12 +5,12 @@
  *
  *   peer name u48 ‖ cost in milliseconds u16 ‖ loss in percent u8 ‖ length u8 ‖ reason code
  */
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { parseReasonCode } from '../../lib/core/untrusted-text.js';
-import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.js';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { parseReasonCode } from '../../lib/core/untrusted-text.ts';
+import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.ts';
 
 /** Maximum number of links in a record, which keeps it below the maximum record size. */
 const MAX_PUBLISHED_LINKS = 400;

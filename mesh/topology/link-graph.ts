@@ -3,7 +3,7 @@
  * reading them from the topology entries takes ten times as long as calculating the routes. The
  * links are therefore cached, and only entries that have changed are read again.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** The part of a peer's entry that routing needs. */
 export interface PeerRoutingInput {

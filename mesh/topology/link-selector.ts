@@ -17,9 +17,9 @@
  * it then closes a connection to a peer that it has not selected, even if that peer wants the
  * connection. This keeps the mesh connected regardless of the limit and the join order.
  */
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { PeerEntry } from './peer-entry.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { PeerEntry } from './peer-entry.ts';
 
 /**
  * A peer with fewer links than this is accepted even at the connection limit. With three links, a

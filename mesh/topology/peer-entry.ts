@@ -1,5 +1,5 @@
 /** Types for the entries in the peer table. */
-import type { PeerName } from '../../lib/core/peer-name.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** One of a peer's connections, as reported by that peer. */
 export interface PeerLink {

@@ -5,12 +5,12 @@
  * real owner then overrides the forgery by publishing a higher version (see
  * entry-version-limits.ts). Source: spec/weave-net-2/wire-protocol.md 3.10, 4.2, 4.3, 6.
  */
-import { hashNumbers } from '../../lib/core/crypto/digest.js';
-import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
+import { hashNumbers } from '../../lib/core/crypto/digest.ts';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
 import {
   CompactTopologyWriter,
   type DecodedTopologyEntryUpdate,
@@ -19,24 +19,24 @@ import {
   type ReceivedTopologyEntryHeader,
   type TopologyEntryHeader,
   truncateUid,
-} from './compact-topology-codec.js';
+} from './compact-topology-codec.ts';
 import {
   applyTopologyDelta,
   listPeersWithChangedLinks,
   TopologyEntryHistory,
-} from './entry-history.js';
-import type { TopologyVersionLimits } from './entry-version-limits.js';
+} from './entry-history.ts';
+import type { TopologyVersionLimits } from './entry-version-limits.ts';
 import {
   type DecodedPeer,
   decodeTopology,
   encodeTopology,
   estimateMaxEncodedBytes,
   MAX_TOTAL_LINKS,
-} from './legacy-topology-codec.js';
-import type { PeerEntry, PeerIdentity, PeerLink } from './peer-entry.js';
-import { ShortIdRegistry } from './short-id-registry.js';
+} from './legacy-topology-codec.ts';
+import type { PeerEntry, PeerIdentity, PeerLink } from './peer-entry.ts';
+import { ShortIdRegistry } from './short-id-registry.ts';
 
-export type { PeerEntry, PeerLink } from './peer-entry.js';
+export type { PeerEntry, PeerLink } from './peer-entry.ts';
 
 export interface PeerTableOptions {
   /** This router. Its UID must not be 0. */

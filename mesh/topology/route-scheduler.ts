@@ -3,13 +3,13 @@
  * (spec/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
-import type { Clock } from '../../lib/core/clock.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { GossipRoutes } from '../gossip/gossip.js';
-import type { ForwardingTables } from '../overlay-transport.js';
-import { LinkGraphBuilder, type LinkGraphs } from './link-graph.js';
-import { Routes, type TopologyView } from './routes.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { GossipRoutes } from '../gossip/gossip.ts';
+import type { ForwardingTables } from '../overlay-transport.ts';
+import { LinkGraphBuilder, type LinkGraphs } from './link-graph.ts';
+import { Routes, type TopologyView } from './routes.ts';
 
 export const ROUTE_RECALCULATION_DELAY_MS = 100;
 /**

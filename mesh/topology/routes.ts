@@ -6,11 +6,11 @@
  * Source: spec/weave-net-2/wire-protocol.md 7.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
-import type { AdjacencyGraph, LinkGraphs } from './link-graph.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
+import type { AdjacencyGraph, LinkGraphs } from './link-graph.ts';
 
-export type { PeerRoutingInput, TopologyView } from './link-graph.js';
+export type { PeerRoutingInput, TopologyView } from './link-graph.ts';
 
 const UNREACHED = -1;
 

@@ -3,9 +3,9 @@
  * router picks its ID at random, and picks again if a peer with a lower name has the same ID.
  * Source: spec/weave-net-2/wire-protocol.md 4.3.
  */
-import { MAX_PEERS } from '../../lib/core/limits.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type Random, randomIntBelow } from '../../lib/core/random.js';
+import { MAX_PEERS } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type Random, randomIntBelow } from '../../lib/core/random.ts';
 
 /**
  * The number of short IDs that fit in the 12 bits of a VXLAN header field. Gossip may contain IDs

@@ -3,12 +3,12 @@
  * at send time, so a message always contains the latest versions.
  * Source: spec/weave-net-2/wire-protocol.md 6.4, C31.
  */
-import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
-import { splitGobValues } from '../../lib/core/gob/split-stream.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.js';
-import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './compact-topology-codec.js';
-import type { PeerTable, TopologyUpdateResult } from './peer-table.js';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
+import { splitGobValues } from '../../lib/core/gob/split-stream.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.ts';
+import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './compact-topology-codec.ts';
+import type { PeerTable, TopologyUpdateResult } from './peer-table.ts';
 
 export const TOPOLOGY_CHANNEL = 'topology';
 

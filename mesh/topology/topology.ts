@@ -8,20 +8,20 @@
  *
  * Changes arrive in bursts, so most of this work is debounced.
  */
-import type { Clock } from '../../lib/core/clock.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { TopologyGossipSender } from '../gossip-channel.js';
-import type { ForwardingTables } from '../overlay-transport.js';
-import { toLinkAddress } from './link-address.js';
-import type { PeerIdentity } from './peer-entry.js';
+import type { Clock } from '../../lib/core/clock.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { TopologyGossipSender } from '../gossip-channel.ts';
+import type { ForwardingTables } from '../overlay-transport.ts';
+import { toLinkAddress } from './link-address.ts';
+import type { PeerIdentity } from './peer-entry.ts';
 import {
   PeerTable,
   type PeerTableDeps,
   type PeerTableOptions,
   type TopologyUpdateResult,
-} from './peer-table.js';
-import { RouteScheduler } from './route-scheduler.js';
-import { TopologyChannel } from './topology-channel.js';
+} from './peer-table.ts';
+import { RouteScheduler } from './route-scheduler.ts';
+import { TopologyChannel } from './topology-channel.ts';
 
 /** Debounce delay before changes to the local entry are announced. */
 export const TOPOLOGY_ANNOUNCEMENT_DELAY_MS = 1_000;

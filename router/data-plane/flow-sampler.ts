@@ -3,15 +3,15 @@
  * adapts to keep the cost low: every frame under light load, and one in thousands at full speed.
  */
 
-import type { FlowReport } from '../../lib/api/status-report.js';
-import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import type { FlowReport } from '../../lib/api/status-report.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import {
   FrameSamplingSocket,
   type FrameSamplingSocketOptions,
-} from '../../lib/sys/frame-sampling-socket.js';
-import { FlowTable } from './flow-table.js';
+} from '../../lib/sys/frame-sampling-socket.ts';
+import { FlowTable } from './flow-table.ts';
 
 const READ_INTERVAL_MS = 100;
 /**

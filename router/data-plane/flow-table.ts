@@ -1,6 +1,6 @@
 /** Aggregates sampled frames into flows, and estimates the byte rate of each flow. */
-import type { FlowReport } from '../../lib/api/status-report.js';
-import { ipFromBytes } from '../../lib/core/ip.js';
+import type { FlowReport } from '../../lib/api/status-report.ts';
+import { ipFromBytes } from '../../lib/core/ip.ts';
 
 /**
  * Flow rates are measured over consecutive periods of this length. The rates that are reported are

@@ -1,13 +1,13 @@
 /** Derives health warnings from the status of the data plane. */
 
-import type { OffloadState } from '../../fastdp/io/offload-state-tracker.js';
-import { formatMac } from '../../lib/core/mac.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { DataPlaneStatus } from '../../lib/core/protocol-status.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import { DATA_PLANE_DEGRADED, DUPLICATE_MAC } from '../problems.js';
+import type { OffloadState } from '../../fastdp/io/offload-state-tracker.ts';
+import { formatMac } from '../../lib/core/mac.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { DataPlaneStatus } from '../../lib/core/protocol-status.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import { DATA_PLANE_DEGRADED, DUPLICATE_MAC } from '../problems.ts';
 
 /** Returns the data plane's problems. `dataPlane` is null if the data plane is not responding. */
 export function findDataPlaneProblems(

@@ -4,33 +4,33 @@
  * unencrypted connections.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.js';
-import { type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.js';
-import { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.js';
-import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-messages.js';
-import type { HostContext } from '../../host/context.js';
-import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
-import type { DropCounts, DropReasonAt } from '../../lib/core/drop-causes.js';
-import type { Env } from '../../lib/core/env.js';
-import { errorFields, errorText } from '../../lib/core/errors.js';
-import { singleFlight } from '../../lib/core/io/waiting.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { TrafficTotals } from '../../lib/health/drop-monitor.js';
-import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { RouterContext } from '../context.js';
-import { DATA_PLANE_DEGRADED } from '../problems.js';
-import { FlowSampler } from './flow-sampler.js';
-import { findDataPlaneProblems } from './health-warnings.js';
+import type { LaneTransport } from '../../fastdp/io/lanes/lane-transport.ts';
+import { type Lanes, startLanes } from '../../fastdp/io/lanes/start-lanes.ts';
+import { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import { TapQueueSteering } from '../../fastdp/io/tap-queue-steering.ts';
+import type { DataPlaneDeviceEvent, SleeveStatus } from '../../fastdp/io/thread-messages.ts';
+import type { HostContext } from '../../host/context.ts';
+import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.ts';
+import type { DropCounts, DropReasonAt } from '../../lib/core/drop-causes.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { errorFields, errorText } from '../../lib/core/errors.ts';
+import { singleFlight } from '../../lib/core/io/waiting.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { TrafficTotals } from '../../lib/health/drop-monitor.ts';
+import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { RouterContext } from '../context.ts';
+import { DATA_PLANE_DEGRADED } from '../problems.ts';
+import { FlowSampler } from './flow-sampler.ts';
+import { findDataPlaneProblems } from './health-warnings.ts';
 import {
   addKernelTrafficCounters,
   explainDisabledByConfig,
   type KernelForwarding,
   openKernelForwarding,
-} from './kernel-forwarding.js';
-import { KernelOverflows } from './kernel-overflows.js';
-import { registerDataPlaneMetrics } from './metrics.js';
+} from './kernel-forwarding.ts';
+import { KernelOverflows } from './kernel-overflows.ts';
+import { registerDataPlaneMetrics } from './metrics.ts';
 
 const TAP_PROBE = { attempts: 50, pollMs: 20 };
 const NO_ADDRESS = 0;

@@ -3,14 +3,14 @@
  * If it can, kernel forwarding is set up. If not, any VXLAN device left by a previous router
  * process is removed.
  */
-import { testKernelForwarding } from '../../fastdp/kernel/io/forwarding-self-test.js';
-import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.js';
-import { type FastPathCounters, VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.js';
-import type { HostContext } from '../../host/context.js';
-import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { DataPlaneStatus, PeerTraffic } from '../../lib/core/protocol-status.js';
-import type { RouterContext } from '../context.js';
+import { testKernelForwarding } from '../../fastdp/kernel/io/forwarding-self-test.ts';
+import { removeVxlanDevice, VXLAN_MTU } from '../../fastdp/kernel/io/vxlan-device.ts';
+import { type FastPathCounters, VxlanTransport } from '../../fastdp/kernel/io/vxlan-transport.ts';
+import type { HostContext } from '../../host/context.ts';
+import { DEFAULT_TAP_NAME, VXLAN_DEVICE_NAME } from '../../host/index.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { DataPlaneStatus, PeerTraffic } from '../../lib/core/protocol-status.ts';
+import type { RouterContext } from '../context.ts';
 
 export interface KernelForwarding {
   /**

@@ -3,8 +3,8 @@
  * device in time. The data plane never sees those packets. Source: proc_pid_net(5).
  */
 
-import { readSocketsOrNone } from '../../lib/core/io/socket-table.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { readSocketsOrNone } from '../../lib/core/io/socket-table.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 
 /** A queue that has overflowed was full, so at least this many packets have been read since. */
 const MIN_PACKETS_READ = 100;

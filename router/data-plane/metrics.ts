@@ -1,8 +1,8 @@
 /** The Prometheus metrics of the data plane. Source: spec/weave-net-2/metrics.md 4. */
 
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
-import type { PeerTraffic } from '../../lib/core/protocol-status.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.ts';
+import type { PeerTraffic } from '../../lib/core/protocol-status.ts';
 
 export function registerDataPlaneMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   metrics.addCounter({

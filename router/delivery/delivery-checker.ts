@@ -10,21 +10,21 @@
  * host reports only what its own check has found.
  * Source: spec/protocol.md 6.4.
  */
-import { MAX_DELIVERY_CHECKS } from '../../lib/api/probe-endpoints.js';
-import type { DeliveryFailure } from '../../lib/api/status-report.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type Random, randomIntBelow } from '../../lib/core/random.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.js';
+import { MAX_DELIVERY_CHECKS } from '../../lib/api/probe-endpoints.ts';
+import type { DeliveryFailure } from '../../lib/api/status-report.ts';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type Random, randomIntBelow } from '../../lib/core/random.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.ts';
 import {
   ARP_PROBE,
   type Bridge,
   type CheckMessage,
   decodeCheckMessage,
   ProbeExchange,
-} from './probe-exchange.js';
-import { buildProbe, type CapturedProbe } from './probe-frames.js';
+} from './probe-exchange.ts';
+import { buildProbe, type CapturedProbe } from './probe-frames.ts';
 
 /** The time between checks of a path that carries traffic, and before its first check. */
 const INTERVAL_MS = 10_000;

@@ -1,18 +1,18 @@
 /** Runs the delivery check: connects `DeliveryChecker` to the mesh, the bridge and a timer. */
 
-import type { HostContext } from '../../host/context.js';
-import { DEFAULT_TAP_NAME, readLink, VXLAN_DEVICE_NAME } from '../../host/index.js';
-import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.js';
-import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.js';
-import { parseMac } from '../../lib/core/mac.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { RouterContext } from '../context.js';
-import type { DataPlaneFeature } from '../data-plane/index.js';
-import { DeliveryChecker, MAX_CHECK_MS } from './delivery-checker.js';
-import type { Bridge } from './probe-exchange.js';
-import { ProbeSockets } from './probe-sockets.js';
+import type { HostContext } from '../../host/context.ts';
+import { DEFAULT_TAP_NAME, readLink, VXLAN_DEVICE_NAME } from '../../host/index.ts';
+import { DEFAULT_BRIDGE_NAME } from '../../lib/api/host-resource-names.ts';
+import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import type { RouterContext } from '../context.ts';
+import type { DataPlaneFeature } from '../data-plane/index.ts';
+import { DeliveryChecker, MAX_CHECK_MS } from './delivery-checker.ts';
+import type { Bridge } from './probe-exchange.ts';
+import { ProbeSockets } from './probe-sockets.ts';
 
 /**
  * The sets of probes: ARP with one TCP flow, or with seven. VXLAN and lanes spread the flows over

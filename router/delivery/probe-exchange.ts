@@ -3,8 +3,8 @@
  * overlay's bridge port. Both halves are alike, and send each other their state in messages.
  * Source: spec/protocol.md 6.4.
  */
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import type { CapturedProbe, Probe } from './probe-frames.js';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import type { CapturedProbe, Probe } from './probe-frames.ts';
 
 /** The bit of the ARP probe in a set of probes. The other seven bits are TCP flows. */
 export const ARP_PROBE = 1;

@@ -4,12 +4,12 @@
  * path filters, even on a host without an overlay address.
  * Source: spec/protocol.md 6.4.
  */
-import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.js';
-import { PROBE_ADDRESS, PROBE_ARP_OPERATION } from '../../fastdp/packet/delivery-probe.js';
-import { ETHERTYPE_ARP, ETHERTYPE_IPV4 } from '../../fastdp/packet/frame.js';
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { type ClassicBpfInstruction, ClassicBpfOpcode } from '../../lib/sys/udp/socket-filter.js';
+import { checksumAdd, checksumFinish } from '../../fastdp/packet/checksum.ts';
+import { PROBE_ADDRESS, PROBE_ARP_OPERATION } from '../../fastdp/packet/delivery-probe.ts';
+import { ETHERTYPE_ARP, ETHERTYPE_IPV4 } from '../../fastdp/packet/frame.ts';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { type ClassicBpfInstruction, ClassicBpfOpcode } from '../../lib/sys/udp/socket-filter.ts';
 
 const ICMP = 1;
 const TCP = 6;

@@ -1,8 +1,8 @@
 /** Sends the probes of the delivery check into the bridge, and captures those that arrive. */
 
-import { ETHERTYPE_ARP, ETHERTYPE_IPV4 } from '../../fastdp/packet/frame.js';
-import { ETH_P_ALL, PacketSocket } from '../../lib/sys/ethernet/packet-socket.js';
-import { buildProbeFilter, type CapturedProbe, parseProbe } from './probe-frames.js';
+import { ETHERTYPE_ARP, ETHERTYPE_IPV4 } from '../../fastdp/packet/frame.ts';
+import { ETH_P_ALL, PacketSocket } from '../../lib/sys/ethernet/packet-socket.ts';
+import { buildProbeFilter, type CapturedProbe, parseProbe } from './probe-frames.ts';
 
 /**
  * Runs a socket operation. It fails if the interface is down or missing, or if its queue drops the

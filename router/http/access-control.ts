@@ -1,7 +1,7 @@
 /** Decides which clients may use the API. */
 import type { Socket } from 'node:net';
-import type { IncomingHttpMessage } from '../../lib/core/http/io/http-routes.js';
-import { findTcpSocketOwnerUid } from '../../lib/sys/netlink/socket-owner.js';
+import type { IncomingHttpMessage } from '../../lib/core/http/io/http-routes.ts';
+import { findTcpSocketOwnerUid } from '../../lib/sys/netlink/socket-owner.ts';
 
 // Protects the API against CSRF and DNS rebinding from a browser on this host. A cross-site request
 // is recognised by its `Origin` or `Sec-Fetch-Site` header. DNS rebinding is recognised by a domain

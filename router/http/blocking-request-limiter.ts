@@ -3,8 +3,8 @@
  * for an IP address. Without the limit, they could use up all API connections, and commands such as
  * `weave status` would fail.
  */
-import { MAX_WAITING_API_REQUESTS } from '../../lib/api/transport.js';
-import { RequestError } from '../../lib/core/errors.js';
+import { MAX_WAITING_API_REQUESTS } from '../../lib/api/transport.ts';
+import { RequestError } from '../../lib/core/errors.ts';
 
 export class BlockingRequestLimiter {
   #blockedCount = 0;

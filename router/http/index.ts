@@ -2,13 +2,13 @@
  * The entry point of the router's HTTP API. The server code is imported only when the API is
  * started, so that loading it does not delay the first connections to peers.
  */
-import type { Route } from '../../lib/core/http/io/route-helpers.js';
-import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import type { RouterContext } from '../context.js';
-import { lookUpClientUid } from './access-control.js';
-import { createMetricsClientFilter } from './metrics-access.js';
-import { ApiRejectionCounters } from './rejection-counters.js';
-import type { ApiServer } from './server.js';
+import type { Route } from '../../lib/core/http/io/route-helpers.ts';
+import { openOptionalListener } from '../../lib/core/io/optional-listeners.ts';
+import type { RouterContext } from '../context.ts';
+import { lookUpClientUid } from './access-control.ts';
+import { createMetricsClientFilter } from './metrics-access.ts';
+import { ApiRejectionCounters } from './rejection-counters.ts';
+import type { ApiServer } from './server.ts';
 
 export interface RouterHttpApi {
   readonly rejectionCounters: ApiRejectionCounters;
@@ -34,7 +34,7 @@ export function createRouterHttpApi({
     rejectionCounters,
     socketError: () => server?.socketError ?? null,
     start: async (routes) => {
-      const { ApiServer } = await import('./server.js');
+      const { ApiServer } = await import('./server.ts');
       const clientUidLookup = config.httpChanges === 'root' ? lookUpClientUid : null;
       server = new ApiServer(config, {
         routes,

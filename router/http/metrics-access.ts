@@ -6,8 +6,8 @@ import {
   isLinkLocal,
   isPrivateAddress,
   parseIpOrNull,
-} from '../../lib/core/ip.js';
-import type { RouterConfig } from '../options/router-config.js';
+} from '../../lib/core/ip.ts';
+import type { RouterConfig } from '../options/router-config.ts';
 
 export const METRICS_REFUSED_MESSAGE =
   "this address may not read the metrics; add it to the router's --metrics-allow or WEAVE_METRICS_ALLOW";

@@ -5,8 +5,8 @@
  * Source: spec/weave-net-2/http-api.md 1.
  */
 
-import { MAX_BODY_BYTES } from '../../lib/api/transport.js';
-import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
+import { MAX_BODY_BYTES } from '../../lib/api/transport.ts';
+import { errorFields, errorText, RequestError, WeaveError } from '../../lib/core/errors.ts';
 import {
   createRequestListener,
   type HttpResponse,
@@ -14,26 +14,26 @@ import {
   holdResponse,
   type IncomingHttpMessage,
   type RequestListener,
-} from '../../lib/core/http/io/http-routes.js';
+} from '../../lib/core/http/io/http-routes.ts';
 import {
   type ListenerKind,
   type Route,
   rejectUnknownParameters,
   sendJson,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
-import { runAndCommit } from '../../lib/core/io/commit-barrier.js';
-import { MAX_NESTING_DEPTH } from '../../lib/core/limits.js';
-import type { Logger } from '../../lib/core/log.js';
-import { isNestedDeeperThan } from '../../lib/core/untrusted-text.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { runAndCommit } from '../../lib/core/io/commit-barrier.ts';
+import { MAX_NESTING_DEPTH } from '../../lib/core/limits.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { isNestedDeeperThan } from '../../lib/core/untrusted-text.ts';
 import {
   checkCrossSiteRequest,
   isRequestAllowed,
   ROOT_REQUIRED_MESSAGE,
-} from './access-control.js';
-import { BlockingRequestLimiter } from './blocking-request-limiter.js';
-import { METRICS_REFUSED_MESSAGE } from './metrics-access.js';
-import type { ApiRejectionCounters } from './rejection-counters.js';
+} from './access-control.ts';
+import { BlockingRequestLimiter } from './blocking-request-limiter.ts';
+import { METRICS_REFUSED_MESSAGE } from './metrics-access.ts';
+import type { ApiRejectionCounters } from './rejection-counters.ts';
 
 const ROUTER_UID = process.getuid?.() ?? 0;
 

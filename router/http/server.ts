@@ -6,16 +6,16 @@
  * Source: spec/weave-net-2/http-api.md 1.
  */
 
-import type { ListenerKind } from '../../lib/core/http/io/route-helpers.js';
-import { type HttpListener, listen } from '../../lib/core/io/http-listener.js';
-import type { OptionalListenerName } from '../../lib/core/io/optional-listeners.js';
-import { isLoopback, type ListenAddress } from '../../lib/core/listen-address.js';
+import type { ListenerKind } from '../../lib/core/http/io/route-helpers.ts';
+import { type HttpListener, listen } from '../../lib/core/io/http-listener.ts';
+import type { OptionalListenerName } from '../../lib/core/io/optional-listeners.ts';
+import { isLoopback, type ListenAddress } from '../../lib/core/listen-address.ts';
 import {
   type ApiServerDeps,
   createApiHandler,
   type RequestAccessChecks,
   selectRoutesForListener,
-} from './request-handler.js';
+} from './request-handler.ts';
 
 interface ApiServerOptions {
   /**

@@ -3,8 +3,8 @@
  * other daemon code. See options/load-password.ts for the rationale.
  */
 
-import { PASSWORD_ENV_VAR_NAME, redactArguments } from './load-password.js';
-import { parseCommandLineSettings } from './option-sources.js';
+import { PASSWORD_ENV_VAR_NAME, redactArguments } from './load-password.ts';
+import { parseCommandLineSettings } from './option-sources.ts';
 
 /** The original arguments and environment, including secrets. */
 export interface UnredactedArgsAndEnv {

@@ -1,7 +1,7 @@
 /** Describes the options in a form in which `weave launch` can compare two configurations. */
 import { inspect } from 'node:util';
-import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
-import type { LoadedConfig } from './router-config.js';
+import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.ts';
+import type { LoadedConfig } from './router-config.ts';
 
 const IN_FULL = { depth: null, maxArrayLength: null, maxStringLength: null };
 

@@ -1,10 +1,10 @@
 /** Tells from the state files which kind of network this host was in before the router starts. */
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { LEGACY_DATABASE_FILES, StateFileName } from '../../lib/api/host-resource-names.js';
-import { hasStoredMembership } from '../../lib/api/join/io/join-files.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
-import { silentLogger } from '../../lib/core/log.js';
+import { LEGACY_DATABASE_FILES, StateFileName } from '../../lib/api/host-resource-names.ts';
+import { hasStoredMembership } from '../../lib/api/join/io/join-files.ts';
+import { DurableFile } from '../../lib/core/io/durable-file.ts';
+import { silentLogger } from '../../lib/core/log.ts';
 
 /** The database of Weave Net 2 does not record whether its network has a password. */
 export type EarlierNetwork = 'none' | 'encrypted' | 'unencrypted' | 'weave-net-2';

@@ -3,7 +3,7 @@
  * refused, unless its value asks for what the router does anyway. `weave launch` and the Kubernetes
  * launcher pass their environment to the router, so this check covers them too.
  */
-import { ConfigError } from '../../lib/core/errors.js';
+import { ConfigError } from '../../lib/core/errors.ts';
 
 interface LegacyVariable {
   /** Returns whether a router of the given version already does what the value asks for. */

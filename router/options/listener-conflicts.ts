@@ -1,7 +1,7 @@
 /** Detects options that would make two of the router's listeners use the same port or socket. */
-import { ConfigError } from '../../lib/core/errors.js';
-import type { ListenAddress } from '../../lib/core/listen-address.js';
-import type { OptionName, RouterOptionValues } from './option-table.js';
+import { ConfigError } from '../../lib/core/errors.ts';
+import type { ListenAddress } from '../../lib/core/listen-address.ts';
+import type { OptionName, RouterOptionValues } from './option-table.ts';
 
 const unix = (path: string): ListenAddress | null => (path === '' ? null : { kind: 'unix', path });
 

@@ -12,11 +12,11 @@
  * WEAVE_PASSWORD is deleted from `process.env` so that child processes do not inherit it.
  */
 
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
-import type { KnownPasswords } from '../../lib/api/join/io/join-files.js';
-import { encodeUtf8 } from '../../lib/core/bytes.js';
-import { ConfigError } from '../../lib/core/errors.js';
-import { resolvePassword } from './resolve-password.js';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.ts';
+import type { KnownPasswords } from '../../lib/api/join/io/join-files.ts';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import { ConfigError } from '../../lib/core/errors.ts';
+import { resolvePassword } from './resolve-password.ts';
 
 export const PASSWORD_ENV_VAR_NAME = 'WEAVE_PASSWORD';
 export const SYSTEMD_CREDENTIAL_NAME = 'weave-password';

@@ -4,13 +4,13 @@
  * Source: spec/weave-net-2/cli.md 6 (syntax), 7 (variables).
  */
 
-import { formatConfigValue, loadYaml, parseConfigDocument } from '../../lib/api/io/config-file.js';
-import { ConfigError } from '../../lib/core/errors.js';
-import { findClosestWord } from '../../lib/core/find-closest-word.js';
-import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.js';
-import { toVisibleText } from '../../lib/core/pasted-text.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.js';
+import { formatConfigValue, loadYaml, parseConfigDocument } from '../../lib/api/io/config-file.ts';
+import { ConfigError } from '../../lib/core/errors.ts';
+import { findClosestWord } from '../../lib/core/find-closest-word.ts';
+import type { OptionValuesAndPeers, OptionValueWithSource } from '../../lib/core/option-spec.ts';
+import { toVisibleText } from '../../lib/core/pasted-text.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import { dashesOf, type OptionName, optionSpecs, unsupportedOptions } from './option-table.ts';
 
 function isSwitch(option: string): boolean | undefined {
   const spec = Object.hasOwn(optionSpecs, option)

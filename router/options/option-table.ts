@@ -4,11 +4,11 @@
  * Source: spec/weave-net-2/cli.md 6, 7.
  */
 
-import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.js';
-import { dockerOptions } from '../../features/docker/options.js';
-import { networkPolicyOptions } from '../../features/kubernetes/network-policy/options.js';
-import { kubernetesOptions } from '../../features/kubernetes/options.js';
-import { portSecurityOptions, procPathOptions } from '../../host/options.js';
+import { DATA_PATH_FEATURES } from '../../fastdp/io/offload-state-tracker.ts';
+import { dockerOptions } from '../../features/docker/options.ts';
+import { networkPolicyOptions } from '../../features/kubernetes/network-policy/options.ts';
+import { kubernetesOptions } from '../../features/kubernetes/options.ts';
+import { portSecurityOptions, procPathOptions } from '../../host/options.ts';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_DB_PREFIX,
@@ -16,16 +16,16 @@ import {
   DEFAULT_PASSWORD_PATH,
   DEFAULT_SOCKET_PATH,
   DEFAULT_STATUS_ADDRESS,
-} from '../../lib/api/host-resource-names.js';
-import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.js';
-import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.js';
+} from '../../lib/api/host-resource-names.ts';
+import { parseUnicastIpOrNull } from '../../lib/core/cidr-validation.ts';
+import { ipFamily, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.ts';
 import {
   DEFAULT_CONNECTION_LIMIT,
   DEFAULT_FULL_MESH_LIMIT,
   MAX_LANES,
-} from '../../lib/core/limits.js';
-import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.js';
-import { countLanePorts, DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.js';
+} from '../../lib/core/limits.ts';
+import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
+import { countLanePorts, DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -41,13 +41,13 @@ import {
   parseSourceNetwork,
   socketPathSchema,
   valueOption,
-} from '../../lib/core/option-spec.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
-import { ipamOptions } from '../../workloads/addresses/options.js';
-import { dnsOptions } from '../../workloads/names/options.js';
-import { workloadOptions } from '../../workloads/options.js';
+} from '../../lib/core/option-spec.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.ts';
+import { ipamOptions } from '../../workloads/addresses/options.ts';
+import { dnsOptions } from '../../workloads/names/options.ts';
+import { workloadOptions } from '../../workloads/options.ts';
 
 const trustedSubnets = commaSeparatedListSchema(
   'networks like 10.1.0.0/16 or 2001:db8::/64',

@@ -4,8 +4,8 @@
  */
 import { isUtf8 } from 'node:buffer';
 import { closeSync, fstatSync, lstatSync, openSync, readFileSync, statSync } from 'node:fs';
-import { errorCode } from '../../lib/core/errors.js';
-import type { FileReadResult } from './load-password.js';
+import { errorCode } from '../../lib/core/errors.ts';
+import type { FileReadResult } from './load-password.ts';
 
 /** The maximum size of a configuration or password file. */
 const MAX_FILE_BYTES = 1024 * 1024;

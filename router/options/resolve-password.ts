@@ -3,14 +3,14 @@
  * key, and a host that starts with another key leaves its network, so a damaged copy must never be
  * taken for a new password.
  */
-import type { KnownPasswords } from '../../lib/api/join/io/join-files.js';
-import { encodeUtf8, toHex } from '../../lib/core/bytes.js';
-import { SigningKey } from '../../lib/core/crypto/host-key.js';
+import type { KnownPasswords } from '../../lib/api/join/io/join-files.ts';
+import { encodeUtf8, toHex } from '../../lib/core/bytes.ts';
+import { SigningKey } from '../../lib/core/crypto/host-key.ts';
 import {
   isGeneratedPassword,
   parseNetworkPassword,
-} from '../../lib/core/crypto/network-password.js';
-import { toVisibleText, unwrapSecret } from '../../lib/core/pasted-text.js';
+} from '../../lib/core/crypto/network-password.ts';
+import { toVisibleText, unwrapSecret } from '../../lib/core/pasted-text.ts';
 
 export type ResolvedPassword =
   | { readonly kind: 'password'; readonly text: string }

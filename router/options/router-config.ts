@@ -4,56 +4,56 @@
  * object, so that the configuration is safe to log.
  */
 
-import { buildDockerConfig } from '../../features/docker/options.js';
-import { buildNetworkPolicyConfig } from '../../features/kubernetes/network-policy/options.js';
+import { buildDockerConfig } from '../../features/docker/options.ts';
+import { buildNetworkPolicyConfig } from '../../features/kubernetes/network-policy/options.ts';
 import {
   buildKubernetesConfig,
   type KubernetesConfig,
   mergeManifestSettings,
-} from '../../features/kubernetes/options.js';
-import { buildHostConfig } from '../../host/options.js';
-import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.js';
-import type { KnownPasswords } from '../../lib/api/join/io/join-files.js';
-import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.js';
-import type { LaunchPlan } from '../../lib/api/settings-endpoint.js';
-import { decodeUtf8 } from '../../lib/core/bytes.js';
-import { ConfigError, errorText } from '../../lib/core/errors.js';
-import { formatHelpTable } from '../../lib/core/help-text.js';
-import { isLoopback } from '../../lib/core/listen-address.js';
+} from '../../features/kubernetes/options.ts';
+import { buildHostConfig } from '../../host/options.ts';
+import { DEFAULT_PASSWORD_PATH } from '../../lib/api/host-resource-names.ts';
+import type { KnownPasswords } from '../../lib/api/join/io/join-files.ts';
+import { NETWORK_WIDE_OPTION_NAMES } from '../../lib/api/join/join-endpoints.ts';
+import type { LaunchPlan } from '../../lib/api/settings-endpoint.ts';
+import { decodeUtf8 } from '../../lib/core/bytes.ts';
+import { ConfigError, errorText } from '../../lib/core/errors.ts';
+import { formatHelpTable } from '../../lib/core/help-text.ts';
+import { isLoopback } from '../../lib/core/listen-address.ts';
 import {
   formatOptionHelp,
   type OptionSpec,
   type OptionValuesAndPeers,
   type OptionValueWithSource,
-} from '../../lib/core/option-spec.js';
-import { trimVariables } from '../../lib/core/pasted-text.js';
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { CIPHERS } from '../../mesh/peer/negotiate-cipher.js';
+} from '../../lib/core/option-spec.ts';
+import { trimVariables } from '../../lib/core/pasted-text.ts';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { CIPHERS } from '../../mesh/peer/negotiate-cipher.ts';
 import {
   buildIpamConfig,
   getIpamConfigWarnings,
   type IpamConfig,
-} from '../../workloads/addresses/options.js';
-import { buildDnsConfig } from '../../workloads/names/options.js';
-import { buildWorkloadsConfig } from '../../workloads/options.js';
-import type { EarlierNetwork } from './earlier-network.js';
-import { checkLegacyVariables } from './legacy-env-variables.js';
-import { findListenerConflicts } from './listener-conflicts.js';
+} from '../../workloads/addresses/options.ts';
+import { buildDnsConfig } from '../../workloads/names/options.ts';
+import { buildWorkloadsConfig } from '../../workloads/options.ts';
+import type { EarlierNetwork } from './earlier-network.ts';
+import { checkLegacyVariables } from './legacy-env-variables.ts';
+import { findListenerConflicts } from './listener-conflicts.ts';
 import {
   type FileReader,
   type FileReadResult,
   type PasswordSource,
   readPassword,
   SYSTEMD_CREDENTIAL_NAME,
-} from './load-password.js';
+} from './load-password.ts';
 import {
   MAX_REPORTED_ERRORS,
   parseCommandLineSettings,
   parseConfigFileSettings,
   readEnvironmentSettings,
   suggestSimilarOption,
-} from './option-sources.js';
+} from './option-sources.ts';
 import {
   countAvailableLanes,
   dashesOf,
@@ -62,9 +62,9 @@ import {
   optionSpecs,
   type RouterOptionValues,
   unsupportedOptions,
-} from './option-table.js';
-import { isWeakPassword } from './password-strength.js';
-import { mergeSettingsIntoYaml } from './save-settings.js';
+} from './option-table.ts';
+import { isWeakPassword } from './password-strength.ts';
+import { mergeSettingsIntoYaml } from './save-settings.ts';
 
 export type RouterConfig = ReturnType<typeof buildConfig>;
 

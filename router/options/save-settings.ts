@@ -2,9 +2,9 @@
  * Merges the options of `weave launch` into the text of the configuration file, which the CLI then
  * saves for the next start. Existing comments and other settings are preserved.
  */
-import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.js';
-import type { OptionValuesAndPeers } from '../../lib/core/option-spec.js';
-import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.js';
+import { loadYaml, parseConfigDocument, readConfigValue } from '../../lib/api/io/config-file.ts';
+import type { OptionValuesAndPeers } from '../../lib/core/option-spec.ts';
+import { COMMAND_LINE_ONLY_OPTIONS } from './option-sources.ts';
 
 /**
  * The YAML comment appended to each setting that `weave launch` saves. `weave reset` removes the

@@ -6,22 +6,22 @@
  */
 
 import { rmSync } from 'node:fs';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { readPendingJoin, removePendingJoin } from '../../lib/api/join/io/join-files.js';
-import { WeaveError } from '../../lib/core/errors.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { readPendingJoin, removePendingJoin } from '../../lib/api/join/io/join-files.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
 import {
   formatPeerName,
   type PeerName,
   toLocallyAdministeredPeerName,
-} from '../../lib/core/peer-name.js';
-import { parseTargetHost } from '../../lib/core/peer-target-address.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
-import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.js';
-import type { RouterContext } from '../context.js';
-import type { PeersState } from '../state/peers-state.js';
-import { PEER_NAME_CHANGED } from './problems.js';
+} from '../../lib/core/peer-name.ts';
+import { parseTargetHost } from '../../lib/core/peer-target-address.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import type { PeerNameOwner } from '../../mesh/peer/peer-name-conflict-resolver.ts';
+import type { RouterContext } from '../context.ts';
+import type { PeersState } from '../state/peers-state.ts';
+import { PEER_NAME_CHANGED } from './problems.ts';
 
 /** How long `weave status` shows the warning about a changed peer name. */
 const SHOWN_MS = 24 * 3_600_000;

@@ -13,14 +13,14 @@
  */
 
 import { createHash } from 'node:crypto';
-import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
 import {
   type PeerName,
   parsePeerName,
   toLocallyAdministeredPeerName,
   UNKNOWN_PEER,
-} from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
+} from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
 
 const SALT = '9oBJ0Jmip-';
 /**

@@ -1,14 +1,14 @@
 /** Detects that this host is a clone: of a running VM, or of the disk of another host. */
 
 import { readFileSync } from 'node:fs';
-import type { BaseContext } from '../../lib/api/router-context.js';
-import type { Env } from '../../lib/core/env.js';
-import { errorFields } from '../../lib/core/errors.js';
-import type { Scope } from '../../lib/core/scope.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
-import { KernelLog } from '../../lib/sys/kernel-log.js';
-import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.js';
-import type { PeersState } from '../state/peers-state.js';
+import type { BaseContext } from '../../lib/api/router-context.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import type { Scope } from '../../lib/core/scope.ts';
+import type { StoredState } from '../../lib/core/stored-state.ts';
+import { KernelLog } from '../../lib/sys/kernel-log.ts';
+import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.ts';
+import type { PeersState } from '../state/peers-state.ts';
 
 /**
  * The hardware clock (RTC) is read on every Nth poll, where N is this constant. It is not read on

@@ -5,15 +5,15 @@
 
 import { chmodSync, mkdirSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { encodeUtf8 } from '../../lib/core/bytes.js';
-import { generateNetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { replaceFileSync } from '../../lib/core/io/replace-file.js';
-import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.js';
-import { formatTargetArgument } from '../../lib/core/peer-target-address.js';
-import type { Random } from '../../lib/core/random.js';
-import { sh } from '../../lib/core/shell.js';
-import type { LoadedConfig } from '../options/router-config.js';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import { generateNetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { replaceFileSync } from '../../lib/core/io/replace-file.ts';
+import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.ts';
+import { formatTargetArgument } from '../../lib/core/peer-target-address.ts';
+import type { Random } from '../../lib/core/random.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { LoadedConfig } from '../options/router-config.ts';
 
 /**
  * If the password file is missing or empty and this host is not a member of a network, generates a

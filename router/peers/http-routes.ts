@@ -1,6 +1,6 @@
 /** The API routes for managing peers: connect, forget, probes and removal. */
 
-import { ApiPath } from '../../lib/api/http-paths.js';
+import { ApiPath } from '../../lib/api/http-paths.ts';
 import {
   LIVENESS_ENDPOINT,
   type LivenessReply,
@@ -9,10 +9,10 @@ import {
   PING_ENDPOINT,
   type PingQuery,
   type PingTarget,
-} from '../../lib/api/probe-endpoints.js';
-import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.js';
-import { RequestError } from '../../lib/core/errors.js';
-import type { HttpRequest } from '../../lib/core/http/io/http-routes.js';
+} from '../../lib/api/probe-endpoints.ts';
+import { MAX_PEERS_PER_REQUEST } from '../../lib/api/transport.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import type { HttpRequest } from '../../lib/core/http/io/http-routes.ts';
 import {
   createGetRoute,
   getParameterValues,
@@ -21,8 +21,8 @@ import {
   type Route,
   sendChangeText,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
-import type { PeerCommands } from './peer-commands.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import type { PeerCommands } from './peer-commands.ts';
 
 export type PeerCommandHandlers = Pick<PeerCommands, keyof PeerCommands>;
 

@@ -1,29 +1,29 @@
 /** Creates the mesh and its connections to peers, and serves commands such as `weave connect`. */
 
-import { createAuthority, findForkWarning } from '../../features/membership/index.js';
-import type { HostContext } from '../../host/context.js';
-import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.js';
-import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { escapeUnprintable, joinLabels } from '../../lib/core/untrusted-text.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import { RECORD_UNREADABLE } from '../../mesh/problems.js';
-import type { RouterContext } from '../context.js';
-import { startDeliveryCheck } from '../delivery/index.js';
-import { findPeerNameChangeWarning } from './change-identity.js';
-import { createLivenessRoute, createPeerApiRoutes } from './http-routes.js';
-import { collectNetworkOptions } from './mesh-settings.js';
-import { registerPeerMetrics } from './metrics.js';
-import { PeerCommands, type PeerCommandsContext } from './peer-commands.js';
-import { PeerConnectionService, type PeersContext } from './peer-connection-service.js';
-import { PeerLivenessChecker } from './peer-liveness-checker.js';
-import { FORWARDING_LOOP, IPV6_RANGES_DIFFER } from './problems.js';
-import { type RouterInfo, RouterInfoExchange } from './router-info-exchange.js';
+import { createAuthority, findForkWarning } from '../../features/membership/index.ts';
+import type { HostContext } from '../../host/context.ts';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.ts';
+import type { LivenessReply } from '../../lib/api/probe-endpoints.ts';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { escapeUnprintable, joinLabels } from '../../lib/core/untrusted-text.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import { RECORD_UNREADABLE } from '../../mesh/problems.ts';
+import type { RouterContext } from '../context.ts';
+import { startDeliveryCheck } from '../delivery/index.ts';
+import { findPeerNameChangeWarning } from './change-identity.ts';
+import { createLivenessRoute, createPeerApiRoutes } from './http-routes.ts';
+import { collectNetworkOptions } from './mesh-settings.ts';
+import { registerPeerMetrics } from './metrics.ts';
+import { PeerCommands, type PeerCommandsContext } from './peer-commands.ts';
+import { PeerConnectionService, type PeersContext } from './peer-connection-service.ts';
+import { PeerLivenessChecker } from './peer-liveness-checker.ts';
+import { FORWARDING_LOOP, IPV6_RANGES_DIFFER } from './problems.ts';
+import { type RouterInfo, RouterInfoExchange } from './router-info-exchange.ts';
 
 const BOOT_ID_CHARS = 8;
 /** Maximum number of hosts named in one warning. */

@@ -3,13 +3,13 @@
  * them.
  */
 
-import type { HostContext, MeshContext } from '../../host/context.js';
-import { isWorkloadInterface } from '../../host/index.js';
-import { openOptionalListener } from '../../lib/core/io/optional-listeners.js';
-import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.js';
-import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.js';
-import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
-import type { RouterContext } from '../context.js';
+import type { HostContext, MeshContext } from '../../host/context.ts';
+import { isWorkloadInterface } from '../../host/index.ts';
+import { openOptionalListener } from '../../lib/core/io/optional-listeners.ts';
+import { LanDiscoverySockets } from '../../mesh/io/lan-discovery-sockets.ts';
+import { deriveLanAnnouncementKey } from '../../mesh/lan/lan-announcement.ts';
+import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.ts';
+import type { RouterContext } from '../context.ts';
 
 export async function startLanDiscovery(
   { config, env, scope, localPeer, membershipStore }: RouterContext & HostContext,

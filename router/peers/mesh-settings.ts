@@ -1,14 +1,14 @@
 /** Derives from the options which peers this router dials, and what it offers and requires. */
 import { isDeepStrictEqual } from 'node:util';
-import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.js';
-import { isGuessablePsk } from '../../lib/core/crypto/network-password.js';
-import { formatCidr } from '../../lib/core/ip.js';
-import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
+import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.ts';
+import { isGuessablePsk } from '../../lib/core/crypto/network-password.ts';
+import { formatCidr } from '../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.ts';
 import {
   IPV4_RANGE_FEATURE_KEY,
   IPV6_RANGE_FEATURE_KEY,
-} from '../../mesh/peer/handshake-features.js';
-import type { RouterConfig } from '../options/router-config.js';
+} from '../../mesh/peer/handshake-features.ts';
+import type { RouterConfig } from '../options/router-config.ts';
 
 interface InitialPeerSelectionInput {
   /** The peers from the command line or the configuration file. */

@@ -1,10 +1,10 @@
 /** The Prometheus metrics of the mesh. Source: spec/weave-net-2/metrics.md 2, 4. */
 
-import { HOST_STATES } from '../../lib/api/network-overview.js';
-import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
-import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.js';
-import { isConnectionOverTcp } from '../../lib/health/connection-problems.js';
-import { assessHostHealth, levelOf } from '../../lib/health/host-health.js';
+import { HOST_STATES } from '../../lib/api/network-overview.ts';
+import type { ConnectionStatusReport, RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { MetricSample, ReportMetrics } from '../../lib/core/metrics.ts';
+import { isConnectionOverTcp } from '../../lib/health/connection-problems.ts';
+import { assessHostHealth, levelOf } from '../../lib/health/host-health.ts';
 
 /**
  * Matches the names of the counters for handshake outcomes. The capture group is the outcome, which

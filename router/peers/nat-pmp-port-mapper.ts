@@ -12,11 +12,11 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { DgramAsPromised } from 'dgram-as-promised';
-import type { BaseContext } from '../../lib/api/router-context.js';
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import type { Ip } from '../../lib/core/ip.js';
-import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import type { BaseContext } from '../../lib/api/router-context.ts';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
 
 const PORT = 5351;
 const PROTOCOLS = { udp: 1, tcp: 2 } as const;

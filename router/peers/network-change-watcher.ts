@@ -2,7 +2,7 @@
  * Turns changes to the host's addresses, routes and interfaces into rate-limited reports. After one,
  * the router reconnects to its peers immediately instead of waiting for the retry backoff.
  */
-import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.js';
+import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
 /**
  * The minimum number of polls between two reports. Network changes come in bursts, and each report

@@ -4,18 +4,18 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { PeerRemovalOptions } from '../../ipam/allocator-types.js';
-import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
-import { errorText } from '../../lib/core/errors.js';
-import { parseEndpointIp } from '../../lib/core/ip.js';
-import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { normalizeTargetAddress } from '../../lib/core/peer-target-address.js';
-import { parseOrNull } from '../../lib/core/untrusted-text.js';
-import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { PeersState } from '../state/peers-state.js';
-import type { PeerConnectionService } from './peer-connection-service.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import type { PeerRemovalOptions } from '../../ipam/allocator-types.ts';
+import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { parseEndpointIp } from '../../lib/core/ip.ts';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { normalizeTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import type { ResolvedTarget } from '../../mesh/peer/configured-peers.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { PeersState } from '../state/peers-state.ts';
+import type { PeerConnectionService } from './peer-connection-service.ts';
 
 /** Maximum number of removed peers whose names are remembered. The oldest one is forgotten. */
 const MAX_REMOVED_PEERS = 256;
@@ -148,7 +148,7 @@ export class PeerCommands {
   }
 
   async ping(target: PingTarget): Promise<PingReply> {
-    const { pingTarget } = await import('./ping.js');
+    const { pingTarget } = await import('./ping.ts');
     return await pingTarget(target, { ...this.#context, sleeve: this.#sleeve });
   }
 }

@@ -6,38 +6,38 @@
 
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { HostContext } from '../../host/context.js';
-import { isWorkloadInterface } from '../../host/index.js';
-import { WeaveError } from '../../lib/core/errors.js';
-import { cidrContains, parseEndpointIp } from '../../lib/core/ip.js';
-import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { parseTargetPort } from '../../lib/core/peer-target-address.js';
-import { randomIntBelow } from '../../lib/core/random.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
-import { listAdvertisedAddresses } from '../../mesh/io/advertised-addresses.js';
-import { MeshRunner } from '../../mesh/io/mesh-runner.js';
-import { TcpTransport } from '../../mesh/io/tcp-transport.js';
-import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.js';
-import { computeHostKeyId } from '../../mesh/members/trust-record.js';
-import { Mesh } from '../../mesh/mesh.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { RouterContext } from '../context.js';
-import type { DataPlaneFeature } from '../data-plane/index.js';
-import type { IdentityChange } from './change-identity.js';
-import { MACHINE_POLL_INTERVAL_MS, MachineBinding, VmCloneDetector } from './clone-detection.js';
+import type { HostContext } from '../../host/context.ts';
+import { isWorkloadInterface } from '../../host/index.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { cidrContains, parseEndpointIp } from '../../lib/core/ip.ts';
+import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { parseTargetPort } from '../../lib/core/peer-target-address.ts';
+import { randomIntBelow } from '../../lib/core/random.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
+import { listAdvertisedAddresses } from '../../mesh/io/advertised-addresses.ts';
+import { MeshRunner } from '../../mesh/io/mesh-runner.ts';
+import { TcpTransport } from '../../mesh/io/tcp-transport.ts';
+import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.ts';
+import { computeHostKeyId } from '../../mesh/members/trust-record.ts';
+import { Mesh } from '../../mesh/mesh.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { RouterContext } from '../context.ts';
+import type { DataPlaneFeature } from '../data-plane/index.ts';
+import type { IdentityChange } from './change-identity.ts';
+import { MACHINE_POLL_INTERVAL_MS, MachineBinding, VmCloneDetector } from './clone-detection.ts';
 import {
   buildHandshakeFeatures,
   chooseInitialPeers,
   chooseMinProtocolVersion,
   formatHandshakeSettings,
   shouldReuseStoredPeers,
-} from './mesh-settings.js';
-import { startPortMapping } from './nat-pmp-port-mapper.js';
-import { HostNetworkChangeWatcher } from './network-change-watcher.js';
-import { PeerHostnameResolver } from './peer-hostname-resolver.js';
-import { persistRecords } from './persist-records.js';
-import { isPoweringOff } from './power-off.js';
-import { readMachineFingerprint } from './system-ids.js';
+} from './mesh-settings.ts';
+import { startPortMapping } from './nat-pmp-port-mapper.ts';
+import { HostNetworkChangeWatcher } from './network-change-watcher.ts';
+import { PeerHostnameResolver } from './peer-hostname-resolver.ts';
+import { persistRecords } from './persist-records.ts';
+import { isPoweringOff } from './power-off.ts';
+import { readMachineFingerprint } from './system-ids.ts';
 
 /** The number of possible short peer IDs. A short ID is 12 bits long. */
 const SHORT_IDS = 4096;
@@ -150,7 +150,7 @@ export class PeerConnectionService {
     await this.runner.start();
     scope.add('mesh', () => this.#stop());
     if (!config.lanDiscovery) return;
-    const { startLanDiscovery } = await import('./lan-discovery.js');
+    const { startLanDiscovery } = await import('./lan-discovery.ts');
     await startLanDiscovery(this.#context, this);
   }
 

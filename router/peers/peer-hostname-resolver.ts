@@ -4,16 +4,16 @@
  * every minute, and whenever they are redialled, in case their address changes.
  */
 
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import { systemClock } from '../../lib/core/clock.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { Ip } from '../../lib/core/ip.js';
-import type { Logger } from '../../lib/core/log.js';
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.js';
-import type { ConnectionStatus } from '../../mesh/mesh-status-types.js';
-import type { ResolvedTarget } from '../../mesh/peer/configured-peers.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import { systemClock } from '../../lib/core/clock.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.ts';
+import type { ConnectionStatus } from '../../mesh/mesh-status-types.ts';
+import type { ResolvedTarget } from '../../mesh/peer/configured-peers.ts';
 
 const RETRY_BACKOFF = { firstMs: 5_000, maxMs: 60_000 };
 /** How long `add` waits for slow lookups before it returns the targets resolved so far. */

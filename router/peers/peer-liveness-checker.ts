@@ -10,15 +10,15 @@
  * The probes also measure the RTT, which is otherwise unknown for a host without a session.
  * Source: spec/protocol.md 6.3.
  */
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { LivenessReply } from '../../lib/api/probe-endpoints.js';
-import { ByteReader, ByteWriter } from '../../lib/core/bytes.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { TokenBucket } from '../../lib/core/rate-limits.js';
-import type { GossipData, GossipSender } from '../../mesh/gossip-channel.js';
-import type { Mesh } from '../../mesh/mesh.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import type { LivenessReply } from '../../lib/api/probe-endpoints.ts';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { GossipData, GossipSender } from '../../mesh/gossip-channel.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
 
 const ECHO_REQUEST = 0;
 const ECHO_REPLY = 1;

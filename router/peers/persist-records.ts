@@ -3,12 +3,12 @@
  * after a restart while they are offline. The file is only a cache of what peers would send.
  */
 import * as z from 'zod';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorFields } from '../../lib/core/errors.js';
-import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { RouterContext } from '../context.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { DurableFile } from '../../lib/core/io/durable-file.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import type { RouterContext } from '../context.ts';
 
 /** The file is written at most this often, and when the router stops. */
 const SAVE_INTERVAL_MS = 10_000;

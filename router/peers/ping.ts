@@ -1,13 +1,13 @@
 /** Implements `GET /ping`, which measures the RTT to a neighbour or to an overlay address. */
 
-import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.js';
-import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.js';
-import { DecodeError, RequestError } from '../../lib/core/errors.js';
-import { isIpv6, parseIp } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { FeatureContext } from '../../workloads/context.js';
+import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
+import type { PingReply, PingTarget } from '../../lib/api/probe-endpoints.ts';
+import { DecodeError, RequestError } from '../../lib/core/errors.ts';
+import { isIpv6, parseIp } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
 
 type PingContext = FeatureContext & { readonly sleeve: SleeveTransport };
 

@@ -1,5 +1,5 @@
 /** The kinds of problems with this host's identity, and with how it fits in with its peers. */
-import { defineWarning } from '../../lib/core/problem.js';
+import { defineWarning } from '../../lib/core/problem.ts';
 
 export const PEER_NAME_CHANGED = defineWarning('peer-name-changed', {
   meaning:

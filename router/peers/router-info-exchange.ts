@@ -6,12 +6,12 @@
  * time in Unix seconds, as a 6-byte big-endian integer. The rest is UTF-8 text: the version
  * followed by the bridge port names and `boot:ID`, separated by spaces. A port name has no colon.
  */
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.ts';
 
 const MAX_TEXT_CHARS = 40;
 const MAX_PORTS = 4;

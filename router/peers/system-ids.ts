@@ -2,9 +2,9 @@
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
-import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import type { SystemIds } from './choose-peer-name.js';
-import type { MachineFingerprint } from './clone-detection.js';
+import { withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import type { SystemIds } from './choose-peer-name.ts';
+import type { MachineFingerprint } from './clone-detection.ts';
 
 /** Returns the contents of the first readable, non-empty file, or an empty array. */
 function firstOf(paths: readonly string[]): Uint8Array {

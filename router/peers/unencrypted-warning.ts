@@ -1,7 +1,7 @@
 /** Warns while the router runs without a password although the user has never asked for that. */
-import { PASSWORD_OUTDATED } from '../../features/membership/index.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { LoadedConfig, StartupAction } from '../options/router-config.js';
+import { PASSWORD_OUTDATED } from '../../features/membership/index.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { LoadedConfig, StartupAction } from '../options/router-config.ts';
 
 const TEXT =
   'this network has no password, so its traffic is not encrypted and any host that can reach this one can join';

@@ -7,12 +7,12 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { errorText } from '../../lib/core/errors.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { LoadedConfig, StartupAction } from '../options/router-config.js';
-import { SETTING_NOT_APPLIED } from '../problems.js';
+import { errorText } from '../../lib/core/errors.ts';
+import type { HealthTracker } from '../../lib/core/health-tracker.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { LoadedConfig, StartupAction } from '../options/router-config.ts';
+import { SETTING_NOT_APPLIED } from '../problems.ts';
 
 /** The options that can be applied without a restart. */
 const LIVE: ReadonlySet<string> = new Set(['log-level', 'log-format', 'sample-flows']);

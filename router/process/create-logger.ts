@@ -7,14 +7,14 @@
  */
 
 import { createRequire } from 'node:module';
-import type { Clock } from '../../lib/core/clock.js';
+import type { Clock } from '../../lib/core/clock.ts';
 import {
   createForwardingLogger,
   type LogFields,
   type Logger,
   type LogThreshold,
-} from '../../lib/core/log.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
+} from '../../lib/core/log.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
 
 export interface LogOptions {
   readonly level: LogThreshold;

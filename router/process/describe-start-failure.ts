@@ -1,10 +1,10 @@
 /** Turns startup errors into messages for the user. */
 
-import { errorCode, errorText, WeaveError } from '../../lib/core/errors.js';
-import { describeBindError } from '../../lib/core/listen-address.js';
-import { chooseAdvice } from '../../lib/core/pod-advice.js';
-import type { RouterConfig } from '../options/router-config.js';
-import { formatResetCommand } from '../state/format-reset-command.js';
+import { errorCode, errorText, WeaveError } from '../../lib/core/errors.ts';
+import { describeBindError } from '../../lib/core/listen-address.ts';
+import { chooseAdvice } from '../../lib/core/pod-advice.ts';
+import type { RouterConfig } from '../options/router-config.ts';
+import { formatResetCommand } from '../state/format-reset-command.ts';
 
 /**
  * Returns the error message for a failed start, with a hint for common causes such as another

@@ -6,11 +6,11 @@
  */
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resource-names.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import { type RouterExitRecord, StateFileName } from '../../lib/api/host-resource-names.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 
 /** How long a router reports that its predecessor has crashed. */
 const CRASH_WARNING_MS = 3600_000;

@@ -3,17 +3,17 @@
  * upgrade. Another route tells `weave launch` whether the daemon has to be replaced.
  */
 import * as z from 'zod';
-import { ApiPath } from '../../lib/api/http-paths.js';
-import type { ResetReply } from '../../lib/api/router-client.js';
-import { type RunningSettings, SETTINGS_ENDPOINT } from '../../lib/api/settings-endpoint.js';
-import type { HttpRequest } from '../../lib/core/http/io/http-routes.js';
+import { ApiPath } from '../../lib/api/http-paths.ts';
+import type { ResetReply } from '../../lib/api/router-client.ts';
+import { type RunningSettings, SETTINGS_ENDPOINT } from '../../lib/api/settings-endpoint.ts';
+import type { HttpRequest } from '../../lib/core/http/io/http-routes.ts';
 import {
   createPostRoute,
   getParameterValues,
   type Route,
   sendJson,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
+} from '../../lib/core/http/io/route-helpers.ts';
 
 export interface RouterLifecycleHandlers {
   /**

@@ -4,8 +4,8 @@
  */
 import { getHeapStatistics, setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
-import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process-memory.js';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.ts';
+import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process-memory.ts';
 
 /**
  * The V8 flags, which apply to all threads. V8 reads these flags during each garbage collection.

@@ -1,6 +1,6 @@
 /** Installs the daemon's handlers for signals and uncaught errors. */
-import { errorFields, errorText } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
+import { errorFields, errorText } from '../../lib/core/errors.ts';
+import type { Logger } from '../../lib/core/log.ts';
 
 /**
  * Installs the handlers for signals and uncaught errors.

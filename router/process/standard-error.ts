@@ -1,6 +1,6 @@
 /** Writes the daemon's log to standard error, with priority prefixes for the systemd journal. */
 import { fstatSync } from 'node:fs';
-import type { LogThreshold } from '../../lib/core/log.js';
+import type { LogThreshold } from '../../lib/core/log.ts';
 
 /** Syslog priority of each log level. Source: syslog(3). */
 const PRIORITIES: Readonly<Record<LogThreshold, number>> = {

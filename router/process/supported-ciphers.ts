@@ -1,8 +1,8 @@
 /** Determines which of the configured ciphers this host supports, and which it prefers. */
-import { WeaveError } from '../../lib/core/errors.js';
-import { hasAesGcmInstructions } from '../../lib/sys/crypto/cpu-features.js';
-import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.js';
-import { CHACHA, type Cipher } from '../../mesh/peer/negotiate-cipher.js';
+import { WeaveError } from '../../lib/core/errors.ts';
+import { hasAesGcmInstructions } from '../../lib/sys/crypto/cpu-features.ts';
+import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.ts';
+import { CHACHA, type Cipher } from '../../mesh/peer/negotiate-cipher.ts';
 
 /**
  * Returns the configured ciphers that this host can use, in order of preference. Only AEGIS-256 can

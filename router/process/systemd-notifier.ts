@@ -5,10 +5,10 @@
  * Source: sd_notify(3), sd_watchdog_enabled(3).
  */
 
-import type { BaseContext } from '../../lib/api/router-context.js';
-import { errorCode } from '../../lib/core/errors.js';
-import { sdNotify } from '../../lib/sys/sd-notify.js';
-import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.js';
+import type { BaseContext } from '../../lib/api/router-context.ts';
+import { errorCode } from '../../lib/core/errors.ts';
+import { sdNotify } from '../../lib/sys/sd-notify.ts';
+import { DATA_PLANE_STALL_TIMEOUT_MS } from '../report/health-probe-handler.ts';
 
 /**
  * The message that resets systemd's watchdog timer. The timer keeps running while a new router

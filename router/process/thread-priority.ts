@@ -4,8 +4,8 @@
  * handles heartbeats and API calls, so busy forwarding threads must not starve it. On a loaded
  * host, the higher priority also makes startup four times faster.
  */
-import type { Logger } from '../../lib/core/log.js';
-import { setAutogroupNice, setThreadNice } from '../../lib/sys/cpu-scheduling.js';
+import type { Logger } from '../../lib/core/log.ts';
+import { setAutogroupNice, setThreadNice } from '../../lib/sys/cpu-scheduling.ts';
 
 /**
  * The nice value of the control thread. It gives that thread three times the scheduler weight of a

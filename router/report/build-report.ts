@@ -4,29 +4,29 @@
  * in terminals. source: spec/weave-net-2/http-api.md 7 (connection states), 8.
  */
 
-import type { ReportSection } from '../../lib/api/router-feature.js';
+import type { ReportSection } from '../../lib/api/router-feature.ts';
 import type {
   ConnectionStatusReport,
   PeerStatusReport,
   RouterStatusReport,
-} from '../../lib/api/status-report.js';
-import { getOrInsert } from '../../lib/core/caches.js';
-import { formatMac } from '../../lib/core/mac.js';
+} from '../../lib/api/status-report.ts';
+import { getOrInsert } from '../../lib/core/caches.ts';
+import { formatMac } from '../../lib/core/mac.ts';
 import {
   formatPeerName,
   type PeerName,
   UNKNOWN_PEER,
   withFormattedPeer,
-} from '../../lib/core/peer-name.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { DataPlaneStatus, LinkStatus } from '../../lib/core/protocol-status.js';
-import { toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
-import { isUnencryptedConnection } from '../../lib/health/host-health.js';
-import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.js';
-import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.js';
-import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.js';
-import type { HealthProbeResult } from './health-probe-handler.js';
+} from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { DataPlaneStatus, LinkStatus } from '../../lib/core/protocol-status.ts';
+import { toSortedDictionary } from '../../lib/core/report-json.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
+import { isUnencryptedConnection } from '../../lib/health/host-health.ts';
+import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.ts';
+import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.ts';
+import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.ts';
+import type { HealthProbeResult } from './health-probe-handler.ts';
 
 export interface ReportInput extends Pick<ReportSection, 'fastdp' | 'diagnostics'> {
   readonly tapName: string;

@@ -1,11 +1,11 @@
 /** Reads all drop counters for the `DropMonitor`, with each report and often enough in between. */
 
-import type { SleeveStatus } from '../../fastdp/io/thread-messages.js';
-import type { MeshContext } from '../../host/context.js';
-import { DropMonitor } from '../../lib/health/drop-monitor.js';
-import type { MeshStatus } from '../../mesh/mesh-status-types.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { DataPlaneFeature } from '../data-plane/index.js';
+import type { SleeveStatus } from '../../fastdp/io/thread-messages.ts';
+import type { MeshContext } from '../../host/context.ts';
+import { DropMonitor } from '../../lib/health/drop-monitor.ts';
+import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { DataPlaneFeature } from '../data-plane/index.ts';
 
 const INTERVAL_MS = 5000;
 /**

@@ -5,16 +5,16 @@
  * sends a test frame through its TAP device instead.
  */
 
-import type { PolicyService } from '../../features/kubernetes/network-policy/index.js';
-import { findNetworkRejectionReason } from '../../features/membership/index.js';
+import type { PolicyService } from '../../features/kubernetes/network-policy/index.ts';
+import { findNetworkRejectionReason } from '../../features/membership/index.ts';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   toConnectionError,
-} from '../../lib/health/connection-problems.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { DataPlaneFeature } from '../data-plane/index.js';
-import type { RouterHttpApi } from '../http/index.js';
+} from '../../lib/health/connection-problems.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { DataPlaneFeature } from '../data-plane/index.ts';
+import type { RouterHttpApi } from '../http/index.ts';
 
 export interface HealthProbeResult {
   readonly ok: boolean;

@@ -4,17 +4,17 @@
  * Source: spec/weave-net-2/http-api.md 2, 3, 6, 7, 8; test/vectors/data/http-api-calls.json.
  */
 
-import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.js';
-import { toServedReport } from '../../lib/api/report-layout.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import { memoise } from '../../lib/core/caches.js';
-import { RequestError } from '../../lib/core/errors.js';
+import { ApiPath, fillPathPlaceholders } from '../../lib/api/http-paths.ts';
+import { toServedReport } from '../../lib/api/report-layout.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.ts';
+import { memoise } from '../../lib/core/caches.ts';
+import { RequestError } from '../../lib/core/errors.ts';
 import {
   type HttpRequest,
   type HttpResponse,
   sendResponse,
-} from '../../lib/core/http/io/http-routes.js';
+} from '../../lib/core/http/io/http-routes.ts';
 import {
   createGetRoute,
   getParameterValues,
@@ -22,18 +22,18 @@ import {
   STATUS_LISTENER_ROUTE_OPTIONS,
   sendJsonText,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
-import { FairQueue } from '../../lib/core/io/fair-queue.js';
-import { splitReportJson } from '../../lib/core/report-json.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { FairQueue } from '../../lib/core/io/fair-queue.ts';
+import { splitReportJson } from '../../lib/core/report-json.ts';
 import {
   findEndpoint,
   NAME_LOOKUP_API_ENDPOINT,
   type ResolvedEndpoint,
-} from '../../lib/health/find-endpoint.js';
-import type { HealthProbeHandler, HealthProbeResult } from './health-probe-handler.js';
-import { mapInTimeSlices } from './map-in-time-slices.js';
-import { renderReportTemplate } from './render-go-template.js';
-import { renderStatus, statusViewRenderers } from './status-views.js';
+} from '../../lib/health/find-endpoint.ts';
+import type { HealthProbeHandler, HealthProbeResult } from './health-probe-handler.ts';
+import { mapInTimeSlices } from './map-in-time-slices.ts';
+import { renderReportTemplate } from './render-go-template.ts';
+import { renderStatus, statusViewRenderers } from './status-views.ts';
 
 /** The router's `Reporter`. */
 export interface ReportProvider {

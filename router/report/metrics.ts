@@ -7,12 +7,12 @@
 
 import { createHistogram } from 'node:perf_hooks';
 import { Counter, collectDefaultMetrics, Gauge, Registry } from 'prom-client';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { PeriodicTask, TICK_MS } from '../../lib/core/io/periodic-task.js';
-import type { Logger } from '../../lib/core/log.js';
-import { ReportMetrics } from '../../lib/core/metrics.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
+import type { RouterFeature } from '../../lib/api/router-feature.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { PeriodicTask, TICK_MS } from '../../lib/core/io/periodic-task.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { ReportMetrics } from '../../lib/core/metrics.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 
 const DAY_MS = 86_400_000;
 /**

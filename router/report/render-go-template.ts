@@ -6,8 +6,8 @@
  * Any local user can submit a template, and evaluation blocks the event loop. A template can only
  * access fields of the current value, so its length bounds the amount of work.
  */
-import { RequestError } from '../../lib/core/errors.js';
-import { isDictionaryObject, stringifyReportJson } from '../../lib/core/report-json.js';
+import { RequestError } from '../../lib/core/errors.ts';
+import { isDictionaryObject, stringifyReportJson } from '../../lib/core/report-json.ts';
 
 const MAX_TEMPLATE_CHARS = 4096;
 const ACTION = /^\s*(?:(end)|("(?:[^"\\]|\\.)*")|(?:(json|len|range)\s+)?(\.|(?:\.\w+)+))\s*$/;

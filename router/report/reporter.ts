@@ -3,18 +3,18 @@
  * health probes.
  */
 
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.js';
-import { singleFlight } from '../../lib/core/io/waiting.js';
-import { cacheResult } from '../../lib/core/promises.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import type { RouterContext } from '../context.js';
-import type { PeerConnectionService } from '../peers/peer-connection-service.js';
-import { buildReport } from './build-report.js';
-import { DropWatcher } from './drop-watcher.js';
-import { HealthProbeHandler, type HealthSources } from './health-probe-handler.js';
-import { mapInTimeSlices } from './map-in-time-slices.js';
-import { RouterMetrics } from './metrics.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { METRICS_CACHE_TTL_MS } from '../../lib/api/transport.ts';
+import { singleFlight } from '../../lib/core/io/waiting.ts';
+import { cacheResult } from '../../lib/core/promises.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import type { RouterContext } from '../context.ts';
+import type { PeerConnectionService } from '../peers/peer-connection-service.ts';
+import { buildReport } from './build-report.ts';
+import { DropWatcher } from './drop-watcher.ts';
+import { HealthProbeHandler, type HealthSources } from './health-probe-handler.ts';
+import { mapInTimeSlices } from './map-in-time-slices.ts';
+import { RouterMetrics } from './metrics.ts';
 
 type ReporterContext = RouterContext & FeatureContext & { readonly peers: PeerConnectionService };
 
@@ -23,7 +23,7 @@ export async function startReporting(context: ReporterContext, sources: HealthSo
   const reporter = new Reporter(context, sources);
   // Load the status renderers and the template engine lazily, so that they don't delay
   // connecting to peers.
-  const { createEndpointResolver, createReportRoutes } = await import('./http-routes.js');
+  const { createEndpointResolver, createReportRoutes } = await import('./http-routes.ts');
   const findEndpoint = createEndpointResolver(reporter, context.attachments, sources.policies);
   context.register({ routes: createReportRoutes(reporter, findEndpoint) });
   return { reporter, findEndpoint };

@@ -10,14 +10,14 @@
  * Source: spec/weave-net-2/http-api.md 7, spec/weave-net-2/cli.md 5.
  */
 
-import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.js';
+import { createMemberLabeler, formatLocalRole, quoteNickname } from '../../lib/api/host-labels.ts';
 import {
   buildMulticastStatusRows,
   formatLocalTime,
   formatOpenSubnet,
   formatVerdict,
-} from '../../lib/api/overview-format.js';
-import { formatPlaces } from '../../lib/api/placement-endpoints.js';
+} from '../../lib/api/overview-format.ts';
+import { formatPlaces } from '../../lib/api/placement-endpoints.ts';
 import type {
   ConnectionStatusReport,
   DnsStatusReport,
@@ -26,15 +26,15 @@ import type {
   MemberKeyStatus,
   PodNetworkReport,
   RouterStatusReport,
-} from '../../lib/api/status-report.js';
-import { formatPublication } from '../../lib/api/status-report.js';
-import { formatDuration } from '../../lib/core/duration.js';
-import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.js';
-import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.js';
-import { listDockerNetworks, listLiveRecords } from '../../lib/health/list-workloads.js';
-import { assessOtherHosts, summarizeNetwork } from '../../lib/health/other-hosts.js';
-import { lossPercentOf } from '../../lib/health/packet-loss.js';
-import { labelProblem } from '../../lib/health/problem-list.js';
+} from '../../lib/api/status-report.ts';
+import { formatPublication } from '../../lib/api/status-report.ts';
+import { formatDuration } from '../../lib/core/duration.ts';
+import { areaOf, formatProblem, type Problem } from '../../lib/core/problem.ts';
+import { assessHostHealth, HOST_AREA } from '../../lib/health/host-health.ts';
+import { listDockerNetworks, listLiveRecords } from '../../lib/health/list-workloads.ts';
+import { assessOtherHosts, summarizeNetwork } from '../../lib/health/other-hosts.ts';
+import { lossPercentOf } from '../../lib/health/packet-loss.ts';
+import { labelProblem } from '../../lib/health/problem-list.ts';
 
 /**
  * Maps each argument of `weave status VIEW` to the function that renders that view as text. A

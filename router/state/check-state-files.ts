@@ -16,15 +16,15 @@ import {
   statSync,
   writeFileSync,
 } from 'node:fs';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { listStateFiles } from '../../lib/api/io/state-files.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { renameToBackup } from '../../lib/core/io/backup-file.js';
-import { checkStateVersion } from '../../lib/core/io/durable-file.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import { STATE_DAMAGED } from '../problems.js';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { listStateFiles } from '../../lib/api/io/state-files.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { renameToBackup } from '../../lib/core/io/backup-file.ts';
+import { checkStateVersion } from '../../lib/core/io/durable-file.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { STATE_DAMAGED } from '../problems.ts';
 
 /** The maximum size of a state file. It is about ten times the size needed for 10,000 hosts. */
 const MAX_BYTES = 256 * 1024 * 1024;

@@ -1,8 +1,8 @@
 /** Builds the command that a router suggests when its stored state keeps it from starting. */
 import { resolve } from 'node:path';
-import { DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.js';
-import { listStateFiles } from '../../lib/api/io/state-files.js';
-import { sh } from '../../lib/core/shell.js';
+import { DEFAULT_DB_PREFIX } from '../../lib/api/host-resource-names.ts';
+import { listStateFiles } from '../../lib/api/io/state-files.ts';
+import { sh } from '../../lib/core/shell.ts';
 
 const RESET = 'weave reset --force';
 

@@ -1,10 +1,10 @@
 /** The section of `state.json` that holds this host's identity and its known peers. */
 import * as z from 'zod';
-import { membershipStateSchema } from '../../features/membership/state.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { parseEndpoint } from '../../lib/core/ip.js';
-import { parsePeerName } from '../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../lib/core/untrusted-text.js';
+import { membershipStateSchema } from '../../features/membership/state.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { parseEndpoint } from '../../lib/core/ip.ts';
+import { parsePeerName } from '../../lib/core/peer-name.ts';
+import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
 
 export const peersStateSchema = z.object({
   /** The local peer name, in MAC address format. */

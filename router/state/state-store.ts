@@ -6,21 +6,21 @@
 
 import { existsSync } from 'node:fs';
 import * as z from 'zod';
-import { accessStateSchema } from '../../features/access/state.js';
-import { dashboardStateSchema } from '../../features/dashboard/state.js';
-import { gatewayStateSchema } from '../../features/gateway/state.js';
-import { publicationsStateSchema } from '../../features/publications/state.js';
-import { hostStateSchema, sanitizeHostState } from '../../host/state.js';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
-import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { DurableFile } from '../../lib/core/io/durable-file.js';
-import { replaceFile } from '../../lib/core/io/replace-file.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { StoredState } from '../../lib/core/stored-state.js';
-import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.js';
-import { peersStateSchema, sanitizePeersState } from './peers-state.js';
+import { accessStateSchema } from '../../features/access/state.ts';
+import { dashboardStateSchema } from '../../features/dashboard/state.ts';
+import { gatewayStateSchema } from '../../features/gateway/state.ts';
+import { publicationsStateSchema } from '../../features/publications/state.ts';
+import { hostStateSchema, sanitizeHostState } from '../../host/state.ts';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { HealthTracker } from '../../lib/core/health-tracker.ts';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { DurableFile } from '../../lib/core/io/durable-file.ts';
+import { replaceFile } from '../../lib/core/io/replace-file.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { StoredState } from '../../lib/core/stored-state.ts';
+import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.ts';
+import { peersStateSchema, sanitizePeersState } from './peers-state.ts';
 
 const stateSchema = z.object({
   ...peersStateSchema.shape,

@@ -10,16 +10,16 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DRY_RUN_DIRECTORY, StateFileName } from '../../lib/api/host-resource-names.js';
-import { createHttpTransport } from '../../lib/api/io/http-transport.js';
-import { listStateFiles } from '../../lib/api/io/state-files.js';
-import { RouterClient } from '../../lib/api/router-client.js';
-import { decodeUtf8 } from '../../lib/core/bytes.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
-import { type Ip, isLinkLocal, toHostCidr } from '../../lib/core/ip.js';
-import { listLocalAddresses, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../lib/sys/netns.js';
-import { PASSWORD_ENV_VAR_NAME } from '../options/load-password.js';
+import { DRY_RUN_DIRECTORY, StateFileName } from '../../lib/api/host-resource-names.ts';
+import { createHttpTransport } from '../../lib/api/io/http-transport.ts';
+import { listStateFiles } from '../../lib/api/io/state-files.ts';
+import { RouterClient } from '../../lib/api/router-client.ts';
+import { decodeUtf8 } from '../../lib/core/bytes.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { type Ip, isLinkLocal, toHostCidr } from '../../lib/core/ip.ts';
+import { listLocalAddresses, withRouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import { withNewNetns } from '../../lib/sys/netns.ts';
+import { PASSWORD_ENV_VAR_NAME } from '../options/load-password.ts';
 
 /**
  * The timeout for the dry run. Startup takes a second or two, but much longer on a busy machine.

@@ -7,13 +7,13 @@ import { isDeepStrictEqual } from 'node:util';
 import {
   DEFAULT_CONFIG_PATH,
   findOptionHiddenFromService,
-} from '../../lib/api/host-resource-names.js';
-import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../lib/api/io/service-unit.js';
-import type { RouterFeature } from '../../lib/api/router-feature.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import type { LoadedConfig, StartupAction } from '../options/router-config.js';
-import { assessInstallation, type SettingsCheck } from './installation-problems.js';
-import type { SuccessorProcess } from './successor-process.js';
+} from '../../lib/api/host-resource-names.ts';
+import { PACKAGE_HOME, readServiceUnit, SERVICE_UNIT } from '../../lib/api/io/service-unit.ts';
+import type { RouterFeature } from '../../lib/api/router-feature.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { LoadedConfig, StartupAction } from '../options/router-config.ts';
+import { assessInstallation, type SettingsCheck } from './installation-problems.ts';
+import type { SuccessorProcess } from './successor-process.ts';
 
 interface InstallationDeps {
   readonly runningVersion: string;

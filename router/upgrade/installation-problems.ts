@@ -1,12 +1,12 @@
 /** Decides whether the running router is the installed one, and whether it will start at boot. */
 
-import { DEFAULT_CONFIG_PATH } from '../../lib/api/host-resource-names.js';
-import type { ServiceUnit } from '../../lib/api/io/service-unit.js';
-import type { InstallationReport } from '../../lib/api/status-report.js';
-import { fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.js';
-import { CONFIG_INVALID } from '../../lib/core/problems.js';
-import { sh } from '../../lib/core/shell.js';
-import { NOT_AT_BOOT, OUTSIDE_SERVICE, UPGRADE_FAILED, VERSION_DIFFERS } from '../problems.js';
+import { DEFAULT_CONFIG_PATH } from '../../lib/api/host-resource-names.ts';
+import type { ServiceUnit } from '../../lib/api/io/service-unit.ts';
+import type { InstallationReport } from '../../lib/api/status-report.ts';
+import { fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.ts';
+import { CONFIG_INVALID } from '../../lib/core/problems.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { NOT_AT_BOOT, OUTSIDE_SERVICE, UPGRADE_FAILED, VERSION_DIFFERS } from '../problems.ts';
 
 export interface InstallationFacts {
   readonly runningVersion: string;

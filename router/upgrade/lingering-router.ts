@@ -30,9 +30,9 @@ import { once } from 'node:events';
 import { rmSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { errorText } from '../../lib/core/errors.js';
-import { waitAtMost } from '../../lib/core/io/waiting.js';
-import type { Logger } from '../../lib/core/log.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { waitAtMost } from '../../lib/core/io/waiting.ts';
+import type { Logger } from '../../lib/core/log.ts';
 
 /**
  * Maximum time for which the old router keeps forwarding while the new router starts. The limit is

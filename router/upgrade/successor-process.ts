@@ -8,12 +8,12 @@
  * Source: sd_notify(3), MAINPID.
  */
 import { type ChildProcess, spawn } from 'node:child_process';
-import { readOrNull } from '../../lib/core/io/tolerant-read.js';
-import type { Logger } from '../../lib/core/log.js';
+import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { Logger } from '../../lib/core/log.ts';
 import {
   movePasswordToEnvironment,
   type UnredactedArgsAndEnv,
-} from '../options/conceal-secrets.js';
+} from '../options/conceal-secrets.ts';
 
 export interface SuccessorProcessDeps {
   /**

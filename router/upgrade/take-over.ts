@@ -12,16 +12,16 @@
  * unchanged settings therefore makes none, and for changed settings one accepting peer is enough.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateLock } from '../../host/index.js';
-import { createHttpTransport } from '../../lib/api/io/http-transport.js';
-import { RouterClient } from '../../lib/api/router-client.js';
-import { RouterUnreachableError } from '../../lib/api/transport.js';
-import type { Env } from '../../lib/core/env.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.js';
-import { parseTargetAddress } from '../../lib/core/peer-target-address.js';
-import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.js';
-import { LingeringRouter } from './lingering-router.js';
+import { StateLock } from '../../host/index.ts';
+import { createHttpTransport } from '../../lib/api/io/http-transport.ts';
+import { RouterClient } from '../../lib/api/router-client.ts';
+import { RouterUnreachableError } from '../../lib/api/transport.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.ts';
+import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import type { HandshakeProbeResult } from '../../mesh/io/handshake-probe.ts';
+import { LingeringRouter } from './lingering-router.ts';
 
 /**
  * How long a router that is started without `--take-over` waits for the lock on the state files. A

@@ -1,9 +1,9 @@
 /** Renders the reference of the `weave` commands from the output of `--help`. */
 
-import { EXIT_CODES } from '../../cli/command-interface.js';
-import { COMMAND_GROUPS } from '../../cli/command-list.js';
-import { type CommandHelp, formatGlobalOptions, listCommandHelp } from '../../cli/help.js';
-import { codeList, page, table } from './markdown.js';
+import { EXIT_CODES } from '../../cli/command-interface.ts';
+import { COMMAND_GROUPS } from '../../cli/command-list.ts';
+import { type CommandHelp, formatGlobalOptions, listCommandHelp } from '../../cli/help.ts';
+import { codeList, page, table } from './markdown.ts';
 
 const INTRODUCTION = `\`weave\` starts and controls the router of this host, and \`weave COMMAND --help\` prints the same information as this
 page. With \`--output json\`, a command that can change state prints one object with the keys listed here, in which

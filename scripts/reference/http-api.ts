@@ -1,10 +1,10 @@
 /** Renders the reference of the HTTP API from the routes that the features create. */
 import * as z from 'zod';
-import type { ListenerKind, Route } from '../../lib/core/http/io/route-helpers.js';
-import { optionSpecs } from '../../router/options/option-table.js';
-import { code, codeList, page, table } from './markdown.js';
-import { ROUTE_PURPOSES } from './route-purposes.js';
-import { assertAllDescribed, findSources, importMatching } from './sources.js';
+import type { ListenerKind, Route } from '../../lib/core/http/io/route-helpers.ts';
+import { optionSpecs } from '../../router/options/option-table.ts';
+import { code, codeList, page, table } from './markdown.ts';
+import { ROUTE_PURPOSES } from './route-purposes.ts';
+import { assertAllDescribed, findSources, importMatching } from './sources.ts';
 
 const INTRODUCTION = `The \`weave\` command, the CNI plugin and the dashboard all use the router's HTTP API, for example
 \`curl -H 'Accept: application/json' http://127.0.0.1:6784/report\`. Parameters go in the query string or in a form body,

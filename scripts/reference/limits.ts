@@ -1,7 +1,7 @@
 /** Renders the reference of the limits that a user can reach, from their constants. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { page, table } from './markdown.js';
+import { page, table } from './markdown.ts';
 
 const INTRODUCTION = `A command or request that would exceed a limit is refused with a message that gives the number, unless the last column says
 otherwise. [The options](options.md) have their own ranges, and [known limits](../known-limits.md) lists what Weave Net cannot do.`;

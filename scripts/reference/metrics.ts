@@ -1,9 +1,9 @@
 /** Renders the reference of the metrics by registering them, as the router does. */
 import { type Metric, Registry } from 'prom-client';
-import { silentLogger } from '../../lib/core/log.js';
-import { ReportMetrics } from '../../lib/core/metrics.js';
-import { code, codeList, page, plain, table } from './markdown.js';
-import { findSources, importMatching, type SourceFile } from './sources.js';
+import { silentLogger } from '../../lib/core/log.ts';
+import { ReportMetrics } from '../../lib/core/metrics.ts';
+import { code, codeList, page, plain, table } from './markdown.ts';
+import { findSources, importMatching, type SourceFile } from './sources.ts';
 
 const INTRODUCTION = `The router serves these Prometheus metrics at \`/metrics\`, by default on \`127.0.0.1:6782\`; the
 [HTTP API](http-api.md#listeners) lists the other listeners, such as \`--metrics-addr\` for remote scrapers. The metrics of

@@ -1,8 +1,8 @@
 /** Renders the reference of the router's options from the declarations behind `weaver --help`. */
-import { formatOptionHelp, type OptionSpec } from '../../lib/core/option-spec.js';
-import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.js';
-import { dashesOf, optionGroups, unsupportedOptions } from '../../router/options/option-table.js';
-import { code, page, plain, table } from './markdown.js';
+import { formatOptionHelp, type OptionSpec } from '../../lib/core/option-spec.ts';
+import { COMMAND_LINE_ONLY_OPTIONS } from '../../router/options/option-sources.ts';
+import { dashesOf, optionGroups, unsupportedOptions } from '../../router/options/option-table.ts';
+import { code, page, plain, table } from './markdown.ts';
 
 const INTRODUCTION = `Give these options to \`weave launch\` or \`weaver\`, or write them without the dashes in \`/etc/weave/weave.yaml\`, as in
 \`mtu: 1376\`. The command line overrides environment variables, which override the file. An option without \`VALUE\` is a

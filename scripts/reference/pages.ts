@@ -1,11 +1,11 @@
 /** Lists the generated pages of the documentation. */
 
-import { renderCommandsPage } from './commands.js';
-import { renderHttpApiPage } from './http-api.js';
-import { renderLimitsPage } from './limits.js';
-import { renderMetricsPage } from './metrics.js';
-import { renderOptionsPage } from './options.js';
-import { renderProblemsPage } from './problems.js';
+import { renderCommandsPage } from './commands.ts';
+import { renderHttpApiPage } from './http-api.ts';
+import { renderLimitsPage } from './limits.ts';
+import { renderMetricsPage } from './metrics.ts';
+import { renderOptionsPage } from './options.ts';
+import { renderProblemsPage } from './problems.ts';
 
 /** The function that renders each page, by path. `root` is the root of the built repository. */
 export const REFERENCE_PAGES: Record<string, (root: string) => string | Promise<string>> = {

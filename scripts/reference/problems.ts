@@ -1,7 +1,7 @@
 /** Renders the reference of the problem codes from their declarations in each `problems.ts`. */
-import type { ProblemKind } from '../../lib/core/problem.js';
-import { code, page, table } from './markdown.js';
-import { findSources, importMatching } from './sources.js';
+import type { ProblemKind } from '../../lib/core/problem.ts';
+import { code, page, table } from './markdown.ts';
+import { findSources, importMatching } from './sources.ts';
 
 const INTRODUCTION = `Each problem that \`weave status\` or \`weave doctor\` reports has a code, which appears in their JSON output, in
 \`GET /report\` and in the metric \`weave_problems\`; scripts should match the code, never the message. A \`fault\` means

@@ -7,9 +7,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
-import { requireTool, requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.ts';
+import { requireTool, requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const UNIT = '/etc/systemd/system/weave.service';
 const SETTINGS = '/etc/weave/weave.yaml';

@@ -9,12 +9,12 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
-import { inOuterNetwork } from '../support/outer-network.js';
-import { requireTool, requireTun } from '../support/requirements.js';
-import { runOk } from '../support/shell.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+import { Machine } from '../support/lab/machine.ts';
+import { inOuterNetwork } from '../support/outer-network.ts';
+import { requireTool, requireTun } from '../support/requirements.ts';
+import { runOk } from '../support/shell.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor } from '../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 const INSTALL_MS = 900_000;

@@ -8,12 +8,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readPackageVersion } from '../../lib/core/io/package-file.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.js';
-import { buildNextVersion, providePackages } from '../support/lab/packages.js';
-import type { ServedReport } from '../support/served-report.js';
-import { waitFor } from '../support/wait.js';
+import { readPackageVersion } from '../../lib/core/io/package-file.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { INSTALL_PROJECT_UNIT, Machine } from '../support/lab/machine.ts';
+import { buildNextVersion, providePackages } from '../support/lab/packages.ts';
+import type { ServedReport } from '../support/served-report.ts';
+import { waitFor } from '../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 const VERSION = readPackageVersion(import.meta.url);

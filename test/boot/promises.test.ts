@@ -10,9 +10,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
-import { providePackages } from '../support/lab/packages.js';
-import { waitFor } from '../support/wait.js';
+import { Machine } from '../support/lab/machine.ts';
+import { providePackages } from '../support/lab/packages.ts';
+import { waitFor } from '../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 const SETTINGS = '/etc/weave/weave.yaml';

@@ -12,10 +12,10 @@ import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
-import { providePackages } from '../support/lab/packages.js';
-import { requireTool } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { Machine } from '../support/lab/machine.ts';
+import { providePackages } from '../support/lab/packages.ts';
+import { requireTool } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 const INTERVAL_MS = 1_000;

@@ -10,10 +10,10 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { Machine } from '../support/lab/machine.js';
-import { buildNextVersion, providePackages } from '../support/lab/packages.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+import { Machine } from '../support/lab/machine.ts';
+import { buildNextVersion, providePackages } from '../support/lab/packages.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor } from '../support/wait.ts';
 
 const manual = readFileSync(join(projectRoot, 'spec/behaviour/paths.md'), 'utf8');
 const SET_UP = /^ +useradd .*?try-restart weave$/ms.exec(manual)?.[0] ?? 'false';

@@ -5,6 +5,6 @@
  * @suite explore
  * @tools busybox iptables ufw
  */
-import { testSuggestedFixes } from '../support/remedies.js';
+import { testSuggestedFixes } from '../support/remedies.ts';
 
 testSuggestedFixes(false);

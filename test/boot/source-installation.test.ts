@@ -6,10 +6,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readPackageVersion } from '../../lib/core/io/package-file.js';
-import { Machine } from '../support/lab/machine.js';
-import { providePackages } from '../support/lab/packages.js';
-import { waitFor } from '../support/wait.js';
+import { readPackageVersion } from '../../lib/core/io/package-file.ts';
+import { Machine } from '../support/lab/machine.ts';
+import { providePackages } from '../support/lab/packages.ts';
+import { waitFor } from '../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 const VERSION = readPackageVersion(import.meta.url);

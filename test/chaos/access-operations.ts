@@ -1,5 +1,5 @@
 /** The operations with which an admin changes rules, grants and publications. */
-import { subnetOf } from './environment.js';
+import { subnetOf } from './environment.ts';
 import {
   endWithdrawals,
   isGranted,
@@ -8,13 +8,13 @@ import {
   needsGrants,
   recordEarlierWithdrawals,
   recordWithdrawal,
-} from './expected-grants.js';
+} from './expected-grants.ts';
 import {
   expectPublication,
   listOverlayEndpoints,
   listPublishedTargets,
   type OverlayEndpoint,
-} from './expected-traffic.js';
+} from './expected-traffic.ts';
 import {
   type Host,
   hasUncertainReach,
@@ -33,8 +33,8 @@ import {
   reachableFrom,
   SERVICE_PORTS,
   withoutPublications,
-} from './model.js';
-import { type Operation, on, type Step, usableHosts, withAdmin } from './step.js';
+} from './model.ts';
+import { type Operation, on, type Step, usableHosts, withAdmin } from './step.ts';
 
 /** Returns the admins that know the newest rules, unless it is unclear which hosts they reach. */
 function listRuleEditors(model: Model): Host[] {

@@ -149,7 +149,7 @@ const HANDLERS = {
     return new Promise((resolve) => execFile('busybox', args, (error) => resolve(error === null)));
   },
   async weave({ args, isTerminal }: { args: readonly string[]; isTerminal: boolean }) {
-    const { runWeave } = await import('./resident-cli.js');
+    const { runWeave } = await import('./resident-cli.ts');
     return await runWeave(args, isTerminal);
   },
   /** Returns the IPv4 addresses of a name, or an error code such as `ESERVFAIL`. */

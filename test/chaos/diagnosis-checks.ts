@@ -1,10 +1,10 @@
 /** Compares what `weave status`, `doctor`, `trace`, `ping` and `ps` say with the model. */
 
 import { isDeepStrictEqual } from 'node:util';
-import { formatRule } from './access-operations.js';
-import { OPEN_PORTS } from './environment.js';
-import { expectHealth, targetExists } from './expected-health.js';
-import { expectTraffic, listOverlayEndpoints } from './expected-traffic.js';
+import { formatRule } from './access-operations.ts';
+import { OPEN_PORTS } from './environment.ts';
+import { expectHealth, targetExists } from './expected-health.ts';
+import { expectTraffic, listOverlayEndpoints } from './expected-traffic.ts';
 import {
   canConnect,
   type Host,
@@ -19,17 +19,17 @@ import {
   reachableFrom,
   runningMembers,
   workloadsOn,
-} from './model.js';
+} from './model.ts';
 import {
   compareCodes,
   formatProblems,
   type HealthCommand,
   parseProblems,
-} from './problem-codes.js';
-import type { Random } from './random.js';
-import type { Sandbox } from './sandbox.js';
-import { addressOf, type Observation } from './traffic-checks.js';
-import { type Check, type Violation, violation } from './violation.js';
+} from './problem-codes.ts';
+import type { Random } from './random.ts';
+import type { Sandbox } from './sandbox.ts';
+import { addressOf, type Observation } from './traffic-checks.ts';
+import { type Check, type Violation, violation } from './violation.ts';
 
 /** Bytes that the encrypted data path adds to a packet, as the manual's MTU of 1412 shows. */
 const OVERHEAD_BYTES = 88;

@@ -1,6 +1,6 @@
 /** Generates the hosts that a scenario runs on, and the shell commands that set them up. */
-import { NEIGHBOURS, type Neighbour } from '../support/lab/neighbours.js';
-import type { Random } from './random.js';
+import { NEIGHBOURS, type Neighbour } from '../support/lab/neighbours.ts';
+import type { Random } from './random.ts';
 
 export type Lan = 'lan1' | 'lan2';
 export const LANS: readonly Lan[] = ['lan1', 'lan2'];

@@ -9,7 +9,7 @@ import {
   namesIn,
   reachableFrom,
   workloadsOn,
-} from './model.js';
+} from './model.ts';
 
 /** Returns whether a host is protected as an admin, which a demoted one is until it loses `*`. */
 export const countsAsAdmin = (host: Host): boolean => isAdmin(host) || host.isDemoted;

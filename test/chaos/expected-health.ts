@@ -1,8 +1,8 @@
 /** Derives from the model which codes `weave status` and `weave doctor` must and may report. */
-import { LANS, subnetOf } from './environment.js';
-import { listMissingGrants } from './expected-grants.js';
-import { expectInternet, expectPublication } from './expected-traffic.js';
-import type { Limit } from './limits.js';
+import { LANS, subnetOf } from './environment.ts';
+import { listMissingGrants } from './expected-grants.ts';
+import { expectInternet, expectPublication } from './expected-traffic.ts';
+import type { Limit } from './limits.ts';
 import {
   type Host,
   hostById,
@@ -13,14 +13,14 @@ import {
   type Rule,
   reachableFrom,
   workloadsOn,
-} from './model.js';
+} from './model.ts';
 import {
   ABSENCE_CODES,
   type ExpectedHealth,
   type ExpectedProblem,
   type HealthCommand,
   UNREACHABLE_CODES,
-} from './problem-codes.js';
+} from './problem-codes.ts';
 
 /** Returns whether a rule's target exists on any member, even one that is unreachable. */
 export function targetExists(model: Model, { to }: Rule): boolean {

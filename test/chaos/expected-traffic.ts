@@ -1,7 +1,7 @@
 /** Derives from the model which machines can connect to each other, and what each name means. */
-import { LANS, type Lan, subnetOf } from './environment.js';
-import { countsAsAdmin, isNameRefused, isTrusted } from './expected-grants.js';
-import type { Limit } from './limits.js';
+import { LANS, type Lan, subnetOf } from './environment.ts';
+import { countsAsAdmin, isNameRefused, isTrusted } from './expected-grants.ts';
+import type { Limit } from './limits.ts';
 import {
   egressAddress,
   type Host,
@@ -14,7 +14,7 @@ import {
   type Rule,
   reachableFrom,
   type Workload,
-} from './model.js';
+} from './model.ts';
 
 /** A machine with an overlay address. */
 export interface OverlayEndpoint {

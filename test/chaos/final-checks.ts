@@ -1,7 +1,7 @@
 /** Checks for crashes, leaked addresses, idle CPU use and the leftovers of `weave reset`. */
-import { type Host, isRunning, type Model, members, workloadsOn } from './model.js';
-import type { Sandbox } from './sandbox.js';
-import { type Check, type Violation, violation } from './violation.js';
+import { type Host, isRunning, type Model, members, workloadsOn } from './model.ts';
+import type { Sandbox } from './sandbox.ts';
+import { type Check, type Violation, violation } from './violation.ts';
 
 const IDLE_SAMPLE_SECONDS = 4;
 /**

@@ -5,12 +5,12 @@ import {
   generateCrowd,
   generateEnvironment,
   generateSites,
-} from './environment.js';
-import { createModel, gossip, hasOutage, type Model } from './model.js';
-import { NEIGHBOUR_OPERATIONS } from './neighbour-operations.js';
-import { FAULTS, FEATURES, foundNetwork, OPERATIONS, REPAIRS } from './operations.js';
-import { createRandom, type Random } from './random.js';
-import { repeatCommandOf, type Step } from './step.js';
+} from './environment.ts';
+import { createModel, gossip, hasOutage, type Model } from './model.ts';
+import { NEIGHBOUR_OPERATIONS } from './neighbour-operations.ts';
+import { FAULTS, FEATURES, foundNetwork, OPERATIONS, REPAIRS } from './operations.ts';
+import { createRandom, type Random } from './random.ts';
+import { repeatCommandOf, type Step } from './step.ts';
 
 /** Refers to a step. The reference stays valid when earlier, unrelated steps are removed. */
 export interface StepReference {

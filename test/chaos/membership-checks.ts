@@ -8,11 +8,11 @@ import {
   mayHaveExpired,
   members,
   runningMembers,
-} from './model.js';
-import { parseJsonOutput } from './problem-codes.js';
-import type { Random } from './random.js';
-import type { Sandbox } from './sandbox.js';
-import { type Check, violation } from './violation.js';
+} from './model.ts';
+import { parseJsonOutput } from './problem-codes.ts';
+import type { Random } from './random.ts';
+import type { Sandbox } from './sandbox.ts';
+import { type Check, violation } from './violation.ts';
 
 /**
  * The most address space that a worker may own. It uses a handful of addresses and needs one block

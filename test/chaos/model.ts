@@ -2,14 +2,14 @@
  * The reference model's state: what the operator has done so far, and which faults are present. It
  * is written from the manual, and knows nothing about how the router works.
  */
-import type { Neighbour } from '../support/lab/neighbours.js';
+import type { Neighbour } from '../support/lab/neighbours.ts';
 import {
   type Environment,
   type HostEnvironment,
   isHome,
   type Lan,
   VPN_ADDRESS,
-} from './environment.js';
+} from './environment.ts';
 
 export const WORKLOAD_NAMES = ['web', 'db', 'api'];
 

@@ -1,10 +1,10 @@
 /** Checks that the other programs on each host keep their settings and their traffic. */
-import { formatProbe, listNeighbourProbes, type Neighbour } from '../support/lab/neighbours.js';
-import { floatingAddress, gatewayOf, privateAddress } from './environment.js';
-import { expectInternet } from './expected-traffic.js';
-import { type Host, type Model, publicAddress } from './model.js';
-import type { Sandbox } from './sandbox.js';
-import { type Check, violation } from './violation.js';
+import { formatProbe, listNeighbourProbes, type Neighbour } from '../support/lab/neighbours.ts';
+import { floatingAddress, gatewayOf, privateAddress } from './environment.ts';
+import { expectInternet } from './expected-traffic.ts';
+import { type Host, type Model, publicAddress } from './model.ts';
+import type { Sandbox } from './sandbox.ts';
+import { type Check, violation } from './violation.ts';
 
 function checkNeighbour(sandbox: Sandbox, host: Host, name: Neighbour): Check {
   const isPublic = host.siteKind === 'public';

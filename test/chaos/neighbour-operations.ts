@@ -1,8 +1,8 @@
 /** Starts and stops the other programs on a host (neighbours.sh). */
-import type { Neighbour } from '../support/lab/neighbours.js';
-import { listPossibleNeighbours } from './environment.js';
-import { type Host, isRunning, type Model } from './model.js';
-import type { Operation } from './step.js';
+import type { Neighbour } from '../support/lab/neighbours.ts';
+import { listPossibleNeighbours } from './environment.ts';
+import { type Host, isRunning, type Model } from './model.ts';
+import type { Operation } from './step.ts';
 
 /** Returns whether wg-quick's default route would contradict what the operator has set up. */
 const conflictsWithVpn = (model: Model, host: Host): boolean =>

@@ -8,12 +8,12 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { reportEvidence } from '../runner/preload-protocol.js';
-import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.js';
-import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
-import { SEED_OFFSET } from '../support/seed.js';
+import { reportEvidence } from '../runner/preload-protocol.ts';
+import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.ts';
+import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.ts';
+import { SEED_OFFSET } from '../support/seed.ts';
 
-const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+const CHAOS = fileURLToPath(new URL('./run.ts', import.meta.url));
 const TOOLS = ['nft', 'conntrack', ...NEIGHBOUR_PROGRAMS];
 
 for (const [name, options] of [

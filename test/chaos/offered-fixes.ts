@@ -1,6 +1,6 @@
 /** Collects the commands that `weave doctor` advises, as an operator who trusts it would. */
-import { LANS, subnetOf } from './environment.js';
-import type { StepReference } from './generator.js';
+import { LANS, subnetOf } from './environment.ts';
+import type { StepReference } from './generator.ts';
 import {
   type Host,
   isMember,
@@ -10,10 +10,10 @@ import {
   reachableFrom,
   runningMembers,
   workloadsOn,
-} from './model.js';
-import { OPERATIONS } from './operations.js';
-import { parseJsonOutput, type ReportedProblem } from './problem-codes.js';
-import type { Sandbox } from './sandbox.js';
+} from './model.ts';
+import { OPERATIONS } from './operations.ts';
+import { parseJsonOutput, type ReportedProblem } from './problem-codes.ts';
+import type { Sandbox } from './sandbox.ts';
 
 export interface OfferedFix {
   readonly host: Host;

@@ -2,7 +2,7 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
-import { GRANTS, PUBLICATIONS, RULES, unpublishCommand } from './access-operations.js';
+import { GRANTS, PUBLICATIONS, RULES, unpublishCommand } from './access-operations.ts';
 import {
   gatewayOf,
   isHome,
@@ -11,8 +11,8 @@ import {
   privateAddress,
   subnetOf,
   uplinkOf,
-} from './environment.js';
-import { endWithdrawals, isGranted } from './expected-grants.js';
+} from './environment.ts';
+import { endWithdrawals, isGranted } from './expected-grants.ts';
 import {
   canDial,
   type Host,
@@ -38,9 +38,9 @@ import {
   type Workload,
   withoutPublications,
   workloadsOn,
-} from './model.js';
-import { NEIGHBOUR_OPERATIONS, repairNeighbours } from './neighbour-operations.js';
-import { hostsIfHealthy, type Operation, on, type Step, usableHosts, withAdmin } from './step.js';
+} from './model.ts';
+import { NEIGHBOUR_OPERATIONS, repairNeighbours } from './neighbour-operations.ts';
+import { hostsIfHealthy, type Operation, on, type Step, usableHosts, withAdmin } from './step.ts';
 
 const WORKLOAD_IDS = ['w1', 'w2', 'w3', 'w4', 'w5'];
 /** The options of a token whose workers may run any of the workloads and VMs. */

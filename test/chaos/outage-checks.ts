@@ -1,9 +1,9 @@
 /** Checks the paths that hosts use between sites, and the requests that fail in an outage. */
-import { underLoad } from '../support/wait.js';
-import { gatewayOf, privateAddress } from './environment.js';
-import { canLink, hostById, type Model, members, reachableFrom } from './model.js';
-import type { Sandbox } from './sandbox.js';
-import { type Check, type Violation, violation } from './violation.js';
+import { underLoad } from '../support/wait.ts';
+import { gatewayOf, privateAddress } from './environment.ts';
+import { canLink, hostById, type Model, members, reachableFrom } from './model.ts';
+import type { Sandbox } from './sandbox.ts';
+import { type Check, type Violation, violation } from './violation.ts';
 
 /** How long a request may wait for an absent owner. */
 const PROMPT_FAILURE_MS = 18_000;

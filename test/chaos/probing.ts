@@ -1,6 +1,6 @@
 /** Finds the agent that sends a machine's probes, and says how long a probe waits. */
-import type { Endpoint } from './expected-traffic.js';
-import type { Agent, Sandbox } from './sandbox.js';
+import type { Endpoint } from './expected-traffic.ts';
+import type { Agent, Sandbox } from './sandbox.ts';
 
 export const INTERNET_ADDRESS = '198.51.100.80';
 export const PROBE_TIMEOUT_MS = 1000;

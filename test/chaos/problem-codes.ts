@@ -1,5 +1,5 @@
 /** Compares the codes that a router reports (docs/reference/problems.md) with the expected ones. */
-import { type Violation, violation } from './violation.js';
+import { type Violation, violation } from './violation.ts';
 
 /** A problem in the JSON output of `weave status` or `weave doctor`. */
 export interface ReportedProblem {

@@ -1,13 +1,13 @@
 /** Connects to the published ports from the Internet, and compares the results with the model. */
-import { underLoad } from '../support/wait.js';
-import { formatPublicPort } from './access-operations.js';
-import type { Beacon } from './agent.js';
+import { underLoad } from '../support/wait.ts';
+import { formatPublicPort } from './access-operations.ts';
+import type { Beacon } from './agent.ts';
 import {
   expectPublication,
   expectPublishedTarget,
   hasPublication,
   listPublishedTargets,
-} from './expected-traffic.js';
+} from './expected-traffic.ts';
 import {
   hostById,
   isWhole,
@@ -15,11 +15,11 @@ import {
   members,
   type Publication,
   publicAddress,
-} from './model.js';
-import { agentOf, PROBE_TIMEOUT_MS, SILENCE_MS } from './probing.js';
-import type { Random } from './random.js';
-import type { Sandbox } from './sandbox.js';
-import { type Check, violation } from './violation.js';
+} from './model.ts';
+import { agentOf, PROBE_TIMEOUT_MS, SILENCE_MS } from './probing.ts';
+import type { Random } from './random.ts';
+import type { Sandbox } from './sandbox.ts';
+import { type Check, violation } from './violation.ts';
 
 /** The client's address. It differs from the web server's, which the operator's firewall may block. */
 const CLIENT_ADDRESS = '198.51.100.53';

@@ -1,5 +1,5 @@
 /** Seeded random choices. */
-import { seededRandom } from '../support/topology.js';
+import { seededRandom } from '../support/topology.ts';
 
 export function createRandom(seed: number) {
   const { float } = seededRandom(seed);

@@ -1,6 +1,6 @@
 /** How long the network may take to match the model after each operation. */
-import { underLoad } from '../support/wait.js';
-import type { Environment } from './environment.js';
+import { underLoad } from '../support/wait.ts';
+import type { Environment } from './environment.ts';
 
 /**
  * The timers that a recovery can wait for, each with its seconds and its source. A unit

@@ -1,7 +1,7 @@
 /** Formats the results of the chaos test. */
-import { OPERATIONS } from './operations.js';
-import type { RunResult } from './run-scenario.js';
-import { formatSafetyNotice } from './violation.js';
+import { OPERATIONS } from './operations.ts';
+import type { RunResult } from './run-scenario.ts';
+import { formatSafetyNotice } from './violation.ts';
 
 const MAX_VIOLATIONS_SHOWN = 6;
 

@@ -4,10 +4,10 @@
  */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { createHostActions } from '../../cli/io/create-host-actions.js';
-import { runCli } from '../../cli/run.js';
-import { createHttpTransport } from '../../lib/api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../../lib/api/router-address.js';
+import { createHostActions } from '../../cli/io/create-host-actions.ts';
+import { runCli } from '../../cli/run.ts';
+import { createHttpTransport } from '../../lib/api/io/http-transport.ts';
+import { listCandidateApiAddresses } from '../../lib/api/router-address.ts';
 
 const CONFIG_DIRECTORY = '/etc/weave';
 const TERMINAL_ROWS = 24;

@@ -1,36 +1,36 @@
 /** Runs a scenario on real routers, and checks the network against the model after each step. */
-import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.js';
-import { isCrowded, listSetupCommands } from './environment.js';
+import { listDiagnosisChecks, openFirewall } from './diagnosis-checks.ts';
+import { isCrowded, listSetupCommands } from './environment.ts';
 import {
   checkAllocations,
   checkIdleCpu,
   checkLeftovers,
   findCrashedRouters,
   findDeliveryFailures,
-} from './final-checks.js';
-import { findStep, type Scenario, type StepReference } from './generator.js';
-import { listMembershipChecks } from './membership-checks.js';
-import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.js';
-import { listNeighbourChecks } from './neighbour-checks.js';
+} from './final-checks.ts';
+import { findStep, type Scenario, type StepReference } from './generator.ts';
+import { listMembershipChecks } from './membership-checks.ts';
+import { createModel, gossip, isRunning, isWhole, type Model, members } from './model.ts';
+import { listNeighbourChecks } from './neighbour-checks.ts';
 import {
   FixCollector,
   type FixCounts,
   isReadOnly,
   listReturns,
   type StepName,
-} from './offered-fixes.js';
-import { foundNetwork, LOSSES, listReturnRoutes } from './operations.js';
+} from './offered-fixes.ts';
+import { foundNetwork, LOSSES, listReturnRoutes } from './operations.ts';
 import {
   checkFailedRequest,
   listDirectPathChecks,
   listPrivateProbeChecks,
-} from './outage-checks.js';
-import { checkPublicationTrace, listPublishedPortChecks } from './publication-checks.js';
-import { createRandom } from './random.js';
-import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.js';
-import { Sandbox } from './sandbox.js';
-import { type Setback, type Stage, settle } from './settle.js';
-import { repeatCommandOf, type Step } from './step.js';
+} from './outage-checks.ts';
+import { checkPublicationTrace, listPublishedPortChecks } from './publication-checks.ts';
+import { createRandom } from './random.ts';
+import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.ts';
+import { Sandbox } from './sandbox.ts';
+import { type Setback, type Stage, settle } from './settle.ts';
+import { repeatCommandOf, type Step } from './step.ts';
 import {
   checkAddresses,
   listNameChecks,
@@ -39,8 +39,8 @@ import {
   observe,
   startBeacons,
   stopBeacons,
-} from './traffic-checks.js';
-import { type Check, STACK_TRACE, type Violation, violation } from './violation.js';
+} from './traffic-checks.ts';
+import { type Check, STACK_TRACE, type Violation, violation } from './violation.ts';
 
 const FIX_TIMERS: readonly Timer[] = ['reconcile', 'redial', 'gossip'];
 /** Lets names lapse and ephemeral hosts expire after a loss, before the checks run again. */

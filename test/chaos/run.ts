@@ -3,15 +3,15 @@
 import { randomInt } from 'node:crypto';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, resolve } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { isolation } from '../runner/isolation.js';
-import { projectRoot } from '../support/vectors.js';
-import { generateScenario, isOutageSeed, type Scenario, type StepReference } from './generator.js';
-import { reduceSteps } from './reduce.js';
-import { formatCoverage, formatFailure } from './report.js';
-import { type RunResult, runScenario } from './run-scenario.js';
-import { Sandbox } from './sandbox.js';
-import { formatScenario, parseScenario, SCENARIO_DIRECTORY } from './scenario-file.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { isolation } from '../runner/isolation.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { generateScenario, isOutageSeed, type Scenario, type StepReference } from './generator.ts';
+import { reduceSteps } from './reduce.ts';
+import { formatCoverage, formatFailure } from './report.ts';
+import { type RunResult, runScenario } from './run-scenario.ts';
+import { Sandbox } from './sandbox.ts';
+import { formatScenario, parseScenario, SCENARIO_DIRECTORY } from './scenario-file.ts';
 
 const HELP = `npm run chaos [-- OPTION...]
   Runs random operations and faults on real routers, and compares the results with a model.

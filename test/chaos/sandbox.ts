@@ -9,12 +9,12 @@ import type { Readable, Writable } from 'node:stream';
 import { setTimeout as delay } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { stripVTControlCharacters } from 'node:util';
-import { isolation } from '../runner/isolation.js';
-import { buildTailscale } from '../support/lab/tailscale.js';
-import { run } from '../support/shell.js';
-import { projectRoot } from '../support/vectors.js';
-import { generousTimeoutMs } from '../support/wait.js';
-import type { AgentMethods } from './agent.js';
+import { isolation } from '../runner/isolation.ts';
+import { buildTailscale } from '../support/lab/tailscale.ts';
+import { run } from '../support/shell.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { generousTimeoutMs } from '../support/wait.ts';
+import type { AgentMethods } from './agent.ts';
 
 const LAB_SCRIPT = join(projectRoot, 'test/chaos/lab.sh');
 const AGENT = fileURLToPath(new URL('agent.js', import.meta.url));

@@ -5,12 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.js';
-import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.js';
-import { projectRoot } from '../support/vectors.js';
-import { formatFailure } from './report.js';
-import { runScenario } from './run-scenario.js';
-import { listSavedScenarios } from './scenario-file.js';
+import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.ts';
+import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { formatFailure } from './report.ts';
+import { runScenario } from './run-scenario.ts';
+import { listSavedScenarios } from './scenario-file.ts';
 
 const TOOLS = ['nft', 'conntrack', ...NEIGHBOUR_PROGRAMS];
 /** Scenarios spend much of their time waiting for timers, so three can share two cores. */

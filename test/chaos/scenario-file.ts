@@ -1,8 +1,8 @@
 /** Reads and writes scenarios as JSON files, whose meaning does not depend on the generator. */
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { projectRoot } from '../support/vectors.js';
-import type { Scenario } from './generator.js';
+import { projectRoot } from '../support/vectors.ts';
+import type { Scenario } from './generator.ts';
 
 export const SCENARIO_DIRECTORY = 'test/chaos/scenarios';
 const REPEATED = ' (repeated)';

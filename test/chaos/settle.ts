@@ -1,6 +1,6 @@
 /** Repeats checks until all of them hold together. */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { Check, Violation } from './violation.js';
+import type { Check, Violation } from './violation.ts';
 
 const RETRY_INTERVAL_MS = 200;
 

@@ -1,5 +1,5 @@
 /** Defines a step of the chaos test, and chooses the hosts on which one can run. */
-import { type Host, isAdmin, isWhole, type Model, members, runningMembers } from './model.js';
+import { type Host, isAdmin, isWhole, type Model, members, runningMembers } from './model.ts';
 
 export interface Step {
   /** Tells this step from the operation's other steps, so that it can be replayed. */

@@ -1,6 +1,6 @@
 /** Compares addresses, names and real packets with the model. */
-import { underLoad } from '../support/wait.js';
-import type { Beacon } from './agent.js';
+import { underLoad } from '../support/wait.ts';
+import type { Beacon } from './agent.ts';
 import {
   type Endpoint,
   type Expectation,
@@ -14,7 +14,7 @@ import {
   listOverlayEndpoints,
   listWorkingHops,
   type OverlayEndpoint,
-} from './expected-traffic.js';
+} from './expected-traffic.ts';
 import {
   egressAddress,
   type Host,
@@ -24,11 +24,11 @@ import {
   type Protocol,
   publicAddress,
   reachableFrom,
-} from './model.js';
-import { agentOf, INTERNET_ADDRESS, PROBE_TIMEOUT_MS, SILENCE_MS } from './probing.js';
-import { listPublicationBeacons } from './publication-checks.js';
-import type { Agent, Sandbox } from './sandbox.js';
-import { type Check, type Violation, violation } from './violation.js';
+} from './model.ts';
+import { agentOf, INTERNET_ADDRESS, PROBE_TIMEOUT_MS, SILENCE_MS } from './probing.ts';
+import { listPublicationBeacons } from './publication-checks.ts';
+import type { Agent, Sandbox } from './sandbox.ts';
+import { type Check, type Violation, violation } from './violation.ts';
 
 const INTERNET_NAME = 'www.example.com';
 const OVERLAY_DEVICES = { host: 'weave', namespace: 'ethwe', vm: 'eth0' };

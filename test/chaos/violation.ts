@@ -1,5 +1,5 @@
 /** Defines the results of checks, which all modes share. */
-import { SAFETY_VIOLATION } from '../support/safety.js';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
 
 /** The result of a check that failed. */
 export interface Violation {

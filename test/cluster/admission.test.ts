@@ -15,32 +15,32 @@ import { parseAllDocuments } from 'yaml';
 import {
   type KubernetesApiRequest,
   KubernetesClient,
-} from '../../features/kubernetes/client/client.js';
-import { createEvent } from '../../features/kubernetes/client/events.js';
-import { ISOLATED_CONDITION, podsPath } from '../../features/kubernetes/client/object-fields.js';
+} from '../../features/kubernetes/client/client.ts';
+import { createEvent } from '../../features/kubernetes/client/events.ts';
+import { ISOLATED_CONDITION, podsPath } from '../../features/kubernetes/client/object-fields.ts';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
-} from '../../features/kubernetes/client/second-network-annotation.js';
-import { ClusterApi } from '../../features/kubernetes/node/cluster-api.js';
+} from '../../features/kubernetes/client/second-network-annotation.ts';
+import { ClusterApi } from '../../features/kubernetes/node/cluster-api.ts';
 import {
   decodeClusterRecord,
   encodeClusterRecord,
-} from '../../features/kubernetes/node/cluster-record.js';
-import { RolloutApi } from '../../features/kubernetes/node/rollout-api.js';
+} from '../../features/kubernetes/node/cluster-record.ts';
+import { RolloutApi } from '../../features/kubernetes/node/rollout-api.ts';
 import {
   buildEndpointSlices,
   EndpointSliceWriter,
   type ServiceEndpointSlice,
-} from '../../features/kubernetes/second-network/endpoint-slices.js';
-import { LocalPodCache } from '../../features/kubernetes/second-network/local-pod-cache.js';
-import { setPodCondition } from '../../features/kubernetes/second-network/pod-api.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { Lab } from '../support/lab/lab.js';
-import { generateClusterPeers } from '../support/large-cluster.js';
-import { runSync } from '../support/shell.js';
-import { waitFor } from '../support/wait.js';
+} from '../../features/kubernetes/second-network/endpoint-slices.ts';
+import { LocalPodCache } from '../../features/kubernetes/second-network/local-pod-cache.ts';
+import { setPodCondition } from '../../features/kubernetes/second-network/pod-api.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { generateClusterPeers } from '../support/large-cluster.ts';
+import { runSync } from '../support/shell.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const NODES = ['node-1', 'node-2'] as const;

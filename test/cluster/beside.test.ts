@@ -16,26 +16,26 @@ import { after, type TestContext, test } from 'node:test';
 import {
   type PodInterface,
   parsePodInterfaces,
-} from '../../features/kubernetes/client/second-network-annotation.js';
-import { Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.js';
-import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
+} from '../../features/kubernetes/client/second-network-annotation.ts';
+import { Cluster, isReady, manifestText, type PodView } from '../support/cluster/cluster.ts';
+import { BUSYBOX_IMAGE } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
 import {
   installFlannel,
   installMultus,
   installOtherNetwork,
   removeMultus,
   snapshotThirdPartyState,
-} from '../support/cluster/other-network.js';
-import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { Host } from '../support/lab/host.js';
-import { Lab } from '../support/lab/lab.js';
-import { WholeHost } from '../support/lab/whole-host.js';
-import { requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import type { MulticastStats } from '../support/traffic/group-stream.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor, waitForProtection } from '../support/wait.js';
+} from '../support/cluster/other-network.ts';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.ts';
+import { Host } from '../support/lab/host.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { WholeHost } from '../support/lab/whole-host.ts';
+import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import type { MulticastStats } from '../support/traffic/group-stream.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor, waitForProtection } from '../support/wait.ts';
 
 const LIMIT_MS = 30_000;
 const MANIFEST = manifestText('beside/weave-beside.yaml');

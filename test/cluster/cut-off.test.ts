@@ -11,13 +11,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 /** It exceeds the two minutes for which the CNI plugin retries after a boot. */
 const LIMIT_MS = 180_000;

@@ -10,10 +10,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { getAddressBitLength, type Ip } from '../../lib/core/ip.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
+import { getAddressBitLength, type Ip } from '../../lib/core/ip.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
 import {
   type CommandRunner,
   inPod,
@@ -22,10 +22,10 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 15_000;
 const HOST_NETWORK_PORT = 8081;

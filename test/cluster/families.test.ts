@@ -10,12 +10,12 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Family, getAddressBitLength, type Ip, ipFamily, parseIp } from '../../lib/core/ip.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
-import { buildProgramImage } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import { type Family, getAddressBitLength, type Ip, ipFamily, parseIp } from '../../lib/core/ip.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.ts';
+import { buildProgramImage } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { findProgram, requirePrograms } from '../support/cluster/programs.ts';
 import {
   type CommandRunner,
   inPod,
@@ -25,10 +25,10 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor, waitForProtection } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor, waitForProtection } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const HOST_NETWORK_PORT = 8081;

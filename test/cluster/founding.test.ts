@@ -11,13 +11,13 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Cluster, isReady, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { inPod, queryWebServer, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { holdFor, waitFor } from '../support/wait.js';
+import { Cluster, isReady, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { inPod, queryWebServer, WEB_PORT, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const MANIFEST = 'base/weave-net.yaml';

@@ -16,16 +16,16 @@ import {
   KUBECTL_INTERVAL_MS,
   manifestText,
   type PodView,
-} from '../support/cluster/cluster.js';
-import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { readyPods, webPod } from '../support/cluster/web.js';
-import { reportDuration } from '../support/durations.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { PingStream } from '../support/traffic/ping-stream.js';
-import { holdFor, waitFor } from '../support/wait.js';
+} from '../support/cluster/cluster.ts';
+import { BUSYBOX_IMAGE } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { readyPods, webPod } from '../support/cluster/web.ts';
+import { reportDuration } from '../support/durations.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { PingStream } from '../support/traffic/ping-stream.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const MIN_READY_S = 25;

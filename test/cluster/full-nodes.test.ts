@@ -9,14 +9,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import { BUSYBOX_IMAGE } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const MAX_PODS = 5;

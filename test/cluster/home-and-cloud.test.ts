@@ -15,20 +15,20 @@ import { copyFileSync, cpSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { parse } from 'yaml';
-import type { Ip } from '../../lib/core/ip.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.js';
-import { buildDockerfile, buildProgramImage } from '../support/cluster/images.js';
+import type { Ip } from '../../lib/core/ip.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.ts';
+import { buildDockerfile, buildProgramImage } from '../support/cluster/images.ts';
 import {
   addHomeLan,
   addLan,
   GATEWAY_NUMBER,
   type Lan,
   NETWORKS,
-} from '../support/cluster/networks.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
+} from '../support/cluster/networks.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.ts';
 import {
   inPod,
   queryWebServer,
@@ -36,12 +36,12 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTool, requireTun } from '../support/requirements.js';
-import { runSync } from '../support/shell.js';
-import { projectRoot } from '../support/vectors.js';
-import { holdFor, waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTool, requireTun } from '../support/requirements.ts';
+import { runSync } from '../support/shell.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const ROLLOUT_LIMIT_MS = 300_000;

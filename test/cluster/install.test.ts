@@ -9,11 +9,11 @@ import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join, relative } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { Cluster, type ClusterOptions } from '../support/cluster/cluster.js';
-import { imitateFlannel } from '../support/cluster/flannel.js';
-import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { type Programs, requirePrograms } from '../support/cluster/programs.js';
+import { Cluster, type ClusterOptions } from '../support/cluster/cluster.ts';
+import { imitateFlannel } from '../support/cluster/flannel.ts';
+import { BUSYBOX_IMAGE } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { type Programs, requirePrograms } from '../support/cluster/programs.ts';
 import {
   inPod,
   queryWebServer,
@@ -21,13 +21,13 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import type { RunResult } from '../support/shell.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import type { RunResult } from '../support/shell.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 90_000;
 const KUBEADM_PODS = '10.244.0.0/16';

@@ -10,11 +10,11 @@
 import assert from 'node:assert/strict';
 import { readdirSync } from 'node:fs';
 import { after, test } from 'node:test';
-import { CHART, Cluster, manifestText } from '../support/cluster/cluster.js';
-import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.js';
-import { BUSYBOX_IMAGE, buildProgramImage } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
+import { CHART, Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { COREDNS_IMAGE, installDns, OUTSIDE } from '../support/cluster/dns.ts';
+import { BUSYBOX_IMAGE, buildProgramImage } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { findProgram, requirePrograms } from '../support/cluster/programs.ts';
 import {
   type CommandRunner,
   inPod,
@@ -23,15 +23,15 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.js';
-import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.js';
-import { reportDuration } from '../support/durations.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.ts';
+import { WRONG_SETTINGS } from '../support/cluster/wrong-settings.ts';
+import { reportDuration } from '../support/durations.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { PingStream, pingArguments } from '../support/traffic/ping-stream.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const MANIFEST = manifestText('base/weave-net.yaml');

@@ -10,17 +10,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeClusterRecord } from '../../features/kubernetes/node/cluster-record.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { CHART, Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { readyPods, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
-import { waitFor } from '../support/wait.js';
+import { decodeClusterRecord } from '../../features/kubernetes/node/cluster-record.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { CHART, Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { findProgram, requirePrograms } from '../support/cluster/programs.ts';
+import { readyPods, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { PingStream, pingArguments } from '../support/traffic/ping-stream.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 150_000;
 const SECRET = ['secret', 'weave-password'];

@@ -10,13 +10,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { BUSYBOX_IMAGE } from '../support/cluster/images.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { WEB_PORT } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { BUSYBOX_IMAGE } from '../support/cluster/images.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { WEB_PORT } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 300_000;
 const GROUP = 'policy.networking.k8s.io';

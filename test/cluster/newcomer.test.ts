@@ -12,17 +12,17 @@
  */
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
-import { CHART, Cluster } from '../support/cluster/cluster.js';
-import { findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.js';
+import { CHART, Cluster } from '../support/cluster/cluster.ts';
+import { findProgram, requirePrograms } from '../support/cluster/programs.ts';
+import { rollOutInvalidSetting } from '../support/cluster/wrong-rollout.ts';
 import {
   type Misconfiguration,
   type PodSpec,
   WRONG_SETTINGS,
   type WrongSetting,
-} from '../support/cluster/wrong-settings.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
+} from '../support/cluster/wrong-settings.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
 
 const chosen = process.env['WRONG_SETTINGS']?.split(',') ?? Object.keys(WRONG_SETTINGS);
 const settingOf = (name: string): WrongSetting =>

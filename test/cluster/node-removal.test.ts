@@ -10,14 +10,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { readyPods, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { PingStream, pingArguments } from '../support/traffic/ping-stream.js';
-import { waitFor } from '../support/wait.js';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { readyPods, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { PingStream, pingArguments } from '../support/traffic/ping-stream.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 150_000;
 /** The number of replies to wait for after the rotation. They take longer than its 5 s timeout. */

@@ -13,12 +13,12 @@
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import type { Ip } from '../../lib/core/ip.js';
-import { Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import { buildProgramImage } from '../support/cluster/images.js';
-import { addHomeLan, GATEWAY_NUMBER, NETWORKS } from '../support/cluster/networks.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
+import type { Ip } from '../../lib/core/ip.ts';
+import { Cluster, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import { buildProgramImage } from '../support/cluster/images.ts';
+import { addHomeLan, GATEWAY_NUMBER, NETWORKS } from '../support/cluster/networks.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.ts';
 import {
   type CommandRunner,
   queryWebServer,
@@ -26,12 +26,12 @@ import {
   serveCommand,
   WEB_PORT,
   webPod,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { captureReadable, MARKER } from '../support/underlay-capture.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { captureReadable, MARKER } from '../support/underlay-capture.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 240_000;
 const METRICS_IMAGE = 'gcr.io/k8s-staging-metrics-server/metrics-server:master';

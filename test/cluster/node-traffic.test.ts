@@ -13,11 +13,11 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { getAddressBitLength, type Ip } from '../../lib/core/ip.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { buildImages } from '../support/cluster/images.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
+import { getAddressBitLength, type Ip } from '../../lib/core/ip.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { buildImages } from '../support/cluster/images.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
 import {
   inPod,
   queryWebServer,
@@ -25,13 +25,13 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requirePreviousRelease } from '../support/lab/previous-release.js';
-import { requireTun } from '../support/requirements.js';
-import { captureReadable, MARKER } from '../support/underlay-capture.js';
-import { projectRoot } from '../support/vectors.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requirePreviousRelease } from '../support/lab/previous-release.ts';
+import { requireTun } from '../support/requirements.ts';
+import { captureReadable, MARKER } from '../support/underlay-capture.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 90_000;
 const ROLLOUT_LIMIT_MS = 400_000;

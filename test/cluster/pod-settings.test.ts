@@ -9,9 +9,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
 import {
   inPod,
   queryWebServer,
@@ -19,11 +19,11 @@ import {
   WEB_PORT,
   webPod,
   webService,
-} from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { holdFor, waitFor } from '../support/wait.js';
+} from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const HOST_PORT = 18_080;

@@ -11,19 +11,19 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { reportEvidence } from '../runner/preload-protocol.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { type GoTestResult, parseGoTestLog } from '../support/cluster/go-test-log.js';
-import { buildPolicyConformanceImage } from '../support/cluster/images.js';
+import { reportEvidence } from '../runner/preload-protocol.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { type GoTestResult, parseGoTestLog } from '../support/cluster/go-test-log.ts';
+import { buildPolicyConformanceImage } from '../support/cluster/images.ts';
 import {
   buildExtras,
   findProgram,
   POLICY_API_VERSION,
   requirePrograms,
-} from '../support/cluster/programs.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/programs.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const GROUP = 'policy.networking.k8s.io';
 const CRD_FILE = `${GROUP}_clusternetworkpolicies.yaml`;

@@ -14,24 +14,24 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parse } from 'yaml';
-import { CHART_DIRECTORY, renderChart } from '../support/chart.js';
-import { Cluster } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
+import { CHART_DIRECTORY, renderChart } from '../support/chart.ts';
+import { Cluster } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
 import {
   findProgram,
   findPrometheusWithDiscovery,
   requirePrograms,
-} from '../support/cluster/programs.js';
+} from '../support/cluster/programs.ts';
 import {
   annotationRelabelling,
   type PodMonitor,
   podMonitorRelabelling,
-} from '../support/cluster/scrape-configs.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTool, requireTun } from '../support/requirements.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { runOk } from '../support/shell.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/cluster/scrape-configs.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTool, requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { runOk } from '../support/shell.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const POLL_MS = 2_000;

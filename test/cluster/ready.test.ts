@@ -12,14 +12,14 @@ import assert from 'node:assert/strict';
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { reportDuration } from '../support/durations.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { holdFor, waitFor } from '../support/wait.js';
+import { Cluster, isReady, KUBECTL_INTERVAL_MS, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.ts';
+import { reportDuration } from '../support/durations.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 30_000;
 /** Longer than the watchdog needs to kill a router that does not respond. */

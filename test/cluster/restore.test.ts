@@ -9,13 +9,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor, waitForProtection } from '../support/wait.js';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor, waitForProtection } from '../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const CHANGES = 500;

@@ -8,14 +8,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CHART, Cluster, isReady, manifestText } from '../support/cluster/cluster.js';
-import type { ClusterNode } from '../support/cluster/node.js';
-import { installOtherNetwork } from '../support/cluster/other-network.js';
-import { requirePrograms } from '../support/cluster/programs.js';
-import { readyPods, webPod } from '../support/cluster/web.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { waitFor } from '../support/wait.js';
+import { CHART, Cluster, isReady, manifestText } from '../support/cluster/cluster.ts';
+import type { ClusterNode } from '../support/cluster/node.ts';
+import { installOtherNetwork } from '../support/cluster/other-network.ts';
+import { requirePrograms } from '../support/cluster/programs.ts';
+import { readyPods, webPod } from '../support/cluster/web.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { waitFor } from '../support/wait.ts';
 
 const LIMIT_MS = 120_000;
 const NETWORK = 'weave.works/network';

@@ -10,15 +10,15 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { Family } from '../../lib/core/ip.js';
-import { reportEvidence } from '../runner/preload-protocol.js';
-import { Cluster, manifestText } from '../support/cluster/cluster.js';
-import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.js';
-import { buildProgramImage, buildTestImages, missingTestTools } from '../support/cluster/images.js';
-import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.js';
-import { Lab } from '../support/lab/lab.js';
-import { requireTun } from '../support/requirements.js';
-import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
+import type { Family } from '../../lib/core/ip.ts';
+import { reportEvidence } from '../runner/preload-protocol.ts';
+import { Cluster, manifestText } from '../support/cluster/cluster.ts';
+import { COREDNS_IMAGE, installDns } from '../support/cluster/dns.ts';
+import { buildProgramImage, buildTestImages, missingTestTools } from '../support/cluster/images.ts';
+import { buildExtras, findProgram, requirePrograms } from '../support/cluster/programs.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { requireTun } from '../support/requirements.ts';
+import { THOROUGH_VARIABLE } from '../support/thoroughness.ts';
 
 /** Maps a regular expression that matches the titles of excluded tests to the reason. */
 const EXCLUSIONS: Readonly<Record<string, string>> = {

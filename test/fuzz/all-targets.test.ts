@@ -8,11 +8,11 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { requireAegis } from '../support/requirements.js';
-import { SEED_OFFSET } from '../support/seed.js';
-import { loadTargets } from './load-targets.js';
+import { requireAegis } from '../support/requirements.ts';
+import { SEED_OFFSET } from '../support/seed.ts';
+import { loadTargets } from './load-targets.ts';
 
-const FUZZER = fileURLToPath(new URL('./run.js', import.meta.url));
+const FUZZER = fileURLToPath(new URL('./run.ts', import.meta.url));
 
 test('a million mutated inputs make no decoder crash, hang or leak', async (t) => {
   if (!requireAegis(t)) return;

@@ -5,41 +5,41 @@
  *   BEHIND ── REMOTE ── LOCAL ── FAR
  */
 import assert from 'node:assert/strict';
-import { DataPlaneCounters } from '../../fastdp/counters.js';
-import { DataPlane } from '../../fastdp/data-plane.js';
-import type { TapPort } from '../../fastdp/datagram-and-tap-ports.js';
-import { DropReason } from '../../fastdp/drop-reason.js';
-import { openDatagram } from '../../fastdp/inbound/open-datagram.js';
-import { PieceReassembler } from '../../fastdp/inbound/piece-reassembler.js';
-import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.js';
-import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.js';
-import { SegmentCoalescer } from '../../fastdp/io/offload/segment-coalescer.js';
-import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
-import { Link, NONCE_SEQUENCE_OFFSET } from '../../fastdp/link/link.js';
-import { LinkControlMessageType } from '../../fastdp/link/reachability-monitor.js';
+import { DataPlaneCounters } from '../../fastdp/counters.ts';
+import { DataPlane } from '../../fastdp/data-plane.ts';
+import type { TapPort } from '../../fastdp/datagram-and-tap-ports.ts';
+import { DropReason } from '../../fastdp/drop-reason.ts';
+import { openDatagram } from '../../fastdp/inbound/open-datagram.ts';
+import { PieceReassembler } from '../../fastdp/inbound/piece-reassembler.ts';
+import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.ts';
+import { GsoFrameSegmenter } from '../../fastdp/io/offload/gso-frame-segmenter.ts';
+import { SegmentCoalescer } from '../../fastdp/io/offload/segment-coalescer.ts';
+import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.ts';
+import { Link, NONCE_SEQUENCE_OFFSET } from '../../fastdp/link/link.ts';
+import { LinkControlMessageType } from '../../fastdp/link/reachability-monitor.ts';
 import {
   NACL_SECRETBOX_OFFSET,
   NACL_SEQUENCE_NUMBER_OFFSET,
   readU48,
   writeU32,
   writeU48,
-} from '../../fastdp/packet/datagram-layout.js';
-import { PartialChecksum } from '../../fastdp/packet/partial-checksum.js';
+} from '../../fastdp/packet/datagram-layout.ts';
+import { PartialChecksum } from '../../fastdp/packet/partial-checksum.ts';
 import {
   cutIntoPieces,
   PIECE_HEADER_BYTES,
   pieceOverheadBytes,
-} from '../../fastdp/packet/pieces.js';
+} from '../../fastdp/packet/pieces.ts';
 import {
   SEALED_FRAME_HEADER_BYTES,
   SEALED_FRAME_OVERHEAD_BYTES,
-} from '../../fastdp/packet/sealed-frame.js';
-import { ByteWriter } from '../../lib/core/bytes.js';
-import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { UnderlayPath } from '../../lib/core/socket-address.js';
-import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.js';
-import { GuardedBuffer, GuardedPort } from './guarded-ports.js';
+} from '../../fastdp/packet/sealed-frame.ts';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { UnderlayPath } from '../../lib/core/socket-address.ts';
+import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import { GuardedBuffer, GuardedPort } from './guarded-ports.ts';
 
 export const RIG_PEERS = {
   remote: 0x8200_0000_0001 as PeerName,

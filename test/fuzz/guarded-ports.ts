@@ -3,17 +3,17 @@
  * pointer or length then crashes the fuzzer instead of going unnoticed.
  */
 import assert from 'node:assert/strict';
-import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.js';
-import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from '../../fastdp/io/udp-port.js';
-import { OUTER_HEADER_BYTES } from '../../fastdp/packet/datagram-layout.js';
-import { type Family, parseIp } from '../../lib/core/ip.js';
-import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.js';
-import { declareCFunction, Errno, errnoName } from '../../lib/sys/libc.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
-import { PollSet } from '../../lib/sys/poll.js';
-import { MSG_DONTWAIT } from '../../lib/sys/socket-options.js';
-import { RECEIVE_SLOT_BYTES, ReceiveBatch } from '../../lib/sys/udp/receive-batch.js';
-import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.js';
+import type { DatagramPort, SendFailure } from '../../fastdp/datagram-and-tap-ports.ts';
+import { MESSAGES_PER_RECEIVE_CALL, UdpPort } from '../../fastdp/io/udp-port.ts';
+import { OUTER_HEADER_BYTES } from '../../fastdp/packet/datagram-layout.ts';
+import { type Family, parseIp } from '../../lib/core/ip.ts';
+import { SocketAddress, type UnderlayPath } from '../../lib/core/socket-address.ts';
+import { declareCFunction, Errno, errnoName } from '../../lib/sys/libc.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
+import { PollSet } from '../../lib/sys/poll.ts';
+import { MSG_DONTWAIT } from '../../lib/sys/socket-options.ts';
+import { RECEIVE_SLOT_BYTES, ReceiveBatch } from '../../lib/sys/udp/receive-batch.ts';
+import { UdpSocketPair } from '../../lib/sys/udp/udp-socket-pair.ts';
 
 export const MAX_UDP_PAYLOAD_BYTES = 65_507;
 /** The emulated path MTU. With loopback's own MTU, frames would never be fragmented. */

@@ -4,7 +4,7 @@
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { loadTargets } from './load-targets.js';
+import { loadTargets } from './load-targets.ts';
 
 const { FUZZ_TARGET: name, FUZZ_CORPUS: corpus = '.tmp/corpus' } = process.env;
 const target = (await loadTargets()).find((candidate) => candidate.name === name);

@@ -2,7 +2,7 @@
 import { readdirSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
-import type { FuzzTarget } from './target.js';
+import type { FuzzTarget } from './target.ts';
 
 const here = dirname(fileURLToPath(import.meta.url));
 

@@ -2,7 +2,7 @@
  * Generates fuzz inputs by mutating valid ones with bit flips, truncation, duplication, splicing,
  * length field edits and random bytes. The output is deterministic, so a seed reproduces a crash.
  */
-import { SeededNumbers } from '../support/traffic/garbage.js';
+import { SeededNumbers } from '../support/traffic/garbage.ts';
 
 /** The maximum input size. Longer inputs are unlikely to find additional bugs. */
 export const MAX_INPUT_BYTES = 64 * 1024;

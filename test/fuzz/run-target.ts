@@ -5,8 +5,8 @@
 import { openSync, writeSync } from 'node:fs';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { loadTargets } from './load-targets.js';
-import { Mutator } from './mutator.js';
+import { loadTargets } from './load-targets.ts';
+import { Mutator } from './mutator.ts';
 
 /** Inputs slower than this are run again and the fastest time is used, to rule out GC pauses. */
 const SUSPECT_MS = 5;

@@ -9,9 +9,9 @@ import { fork } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { loadTargets } from './load-targets.js';
-import type { FuzzJob, FuzzResult } from './run-target.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { loadTargets } from './load-targets.ts';
+import type { FuzzJob, FuzzResult } from './run-target.ts';
 
 const HANG_LIMIT_MS = 50;
 /** A target that makes no progress for this long is assumed to be in an infinite loop. */
@@ -80,7 +80,7 @@ function fuzz(target: string, firstSeed: number, inputs: number): Promise<Outcom
   writeFileSync(progressPath, String(firstSeed));
   const currentSeed = (): string => readFileSync(progressPath, 'utf8');
   const job: FuzzJob = { target, firstSeed, inputs, progressPath };
-  const child = fork(new URL('./run-target.js', import.meta.url), [JSON.stringify(job)], {
+  const child = fork(new URL('./run-target.ts', import.meta.url), [JSON.stringify(job)], {
     execArgv: [`--max-old-space-size=${TARGET_HEAP_MB}`],
   });
   return new Promise((resolve) => {

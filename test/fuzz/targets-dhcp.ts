@@ -1,8 +1,8 @@
 /** Fuzzes the parser for DHCP messages from VMs. */
-import { DecodeError } from '../../lib/core/errors.js';
-import { parseMac } from '../../lib/core/mac.js';
-import { buildDhcpServerProbe, parseDhcp } from '../../workloads/vms/dhcp-message.js';
-import type { FuzzTarget } from './target.js';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import { buildDhcpServerProbe, parseDhcp } from '../../workloads/vms/dhcp-message.ts';
+import type { FuzzTarget } from './target.ts';
 
 export const targets: readonly FuzzTarget[] = [
   {

@@ -1,18 +1,18 @@
 /** Fuzzes peer discovery: LAN announcements and the peer list stored in Kubernetes. */
 
-import { AddressRangeReclaimer } from '../../features/kubernetes/node/address-range-reclaimer.js';
-import { encodeClusterRecord } from '../../features/kubernetes/node/cluster-record.js';
-import { concatBytes } from '../../lib/core/bytes.js';
-import { parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { AddressRangeReclaimer } from '../../features/kubernetes/node/address-range-reclaimer.ts';
+import { encodeClusterRecord } from '../../features/kubernetes/node/cluster-record.ts';
+import { concatBytes } from '../../lib/core/bytes.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   deriveLanAnnouncementKey,
   encodeLanAnnouncement,
-} from '../../mesh/lan/lan-announcement.js';
-import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
-import { exchange, openStream } from '../support/stream-pair.js';
-import type { FuzzTarget } from './target.js';
+} from '../../mesh/lan/lan-announcement.ts';
+import { MulticastDiscovery } from '../../mesh/lan/multicast-discovery.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
+import { exchange, openStream } from '../support/stream-pair.ts';
+import type { FuzzTarget } from './target.ts';
 
 const KEY = deriveLanAnnouncementKey(null);
 const SELF = 1 as PeerName;

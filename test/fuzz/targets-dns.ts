@@ -6,19 +6,19 @@ import {
   createDnsErrorResponse,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
-} from '../../dns/build-response.js';
-import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../dns/legacy/nameserver-gossip-channel.js';
-import { LocalDnsZone } from '../../dns/local-zone.js';
-import { DnsNameRegistry } from '../../dns/name-registry.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.js';
-import { decodeRouteRecord } from '../../features/gateway/route-record.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { parseCidr } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
-import type { FuzzTarget } from './target.js';
+} from '../../dns/build-response.ts';
+import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.ts';
+import { DnsGossipUpdate } from '../../dns/legacy/nameserver-gossip-channel.ts';
+import { LocalDnsZone } from '../../dns/local-zone.ts';
+import { DnsNameRegistry } from '../../dns/name-registry.ts';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.ts';
+import { isNameServerAddress, parseNameServers } from '../../dns/resolv-conf.ts';
+import { decodeRouteRecord } from '../../features/gateway/route-record.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { parseCidr } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
+import type { FuzzTarget } from './target.ts';
 
 const SELF = 1 as PeerName;
 

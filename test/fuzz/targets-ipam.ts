@@ -1,21 +1,21 @@
 /** Fuzzes IPAM gossip against a complete allocator that has addresses in use. */
 
-import { Allocator } from '../../ipam/allocator.js';
-import type { IpamInitMode } from '../../ipam/allocator-types.js';
+import { Allocator } from '../../ipam/allocator.ts';
+import type { IpamInitMode } from '../../ipam/allocator-types.ts';
 import {
   decodeIpamState,
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-} from '../../ipam/peers/message-codec.js';
-import { Ring } from '../../ipam/ring/ring.js';
-import { cidrToRange } from '../../ipam/space/address-range.js';
-import { ByteReader } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
-import type { FuzzTarget } from './target.js';
+} from '../../ipam/peers/message-codec.ts';
+import { Ring } from '../../ipam/ring/ring.ts';
+import { cidrToRange } from '../../ipam/space/address-range.ts';
+import { ByteReader } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { type Ipv4, parseIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
+import type { FuzzTarget } from './target.ts';
 
 const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;

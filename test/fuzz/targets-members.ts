@@ -3,21 +3,21 @@
  * records reach the trust store, as they would if a stolen admin had signed them.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { MembershipExchange } from '../../mesh/members/membership-exchange.js';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { MembershipExchange } from '../../mesh/members/membership-exchange.ts';
 import {
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../mesh/members/membership-messages.js';
-import type { StoredMembershipState } from '../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { encodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.js';
-import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
-import { hostKeyOf, networkPassword } from '../support/members.js';
-import type { FuzzTarget } from './target.js';
+} from '../../mesh/members/membership-messages.ts';
+import type { StoredMembershipState } from '../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { encodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.ts';
+import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
+import { hostKeyOf, networkPassword } from '../support/members.ts';
+import type { FuzzTarget } from './target.ts';
 
 const [LOCAL, PEER, REMOVED] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 const hostKey = hostKeyOf(LOCAL);

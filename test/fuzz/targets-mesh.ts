@@ -1,29 +1,29 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
-import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../lib/core/bytes.js';
-import type { X25519KeyPair } from '../../lib/core/crypto/nacl.js';
-import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../lib/core/crypto/noise.js';
-import { DecodeError, ProtocolError } from '../../lib/core/errors.js';
-import { GobDecoder, gob, type Schema } from '../../lib/core/gob/index.js';
-import { parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.js';
-import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
+import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../lib/core/bytes.ts';
+import type { X25519KeyPair } from '../../lib/core/crypto/nacl.ts';
+import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../lib/core/crypto/noise.ts';
+import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
+import { GobDecoder, gob, type Schema } from '../../lib/core/gob/index.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { CONTROL_TAG, decodeGossip, decodeOverlayControl } from '../../mesh/control-message.ts';
+import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.ts';
 import {
   encodeNatCandidates,
   type NatCandidate,
   readNatCandidates,
-} from '../../mesh/pair/nat-candidates.js';
-import { decodeFeatures, parseFeatures } from '../../mesh/peer/handshake-features.js';
+} from '../../mesh/pair/nat-candidates.ts';
+import { decodeFeatures, parseFeatures } from '../../mesh/peer/handshake-features.ts';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/peer-name-conflict-resolver.js';
-import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
-import { ConnectionRig } from '../sim/world/connection-rig.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
-import { hostKeyOf, networkPassword } from '../support/members.js';
-import { loadVectors } from '../support/vectors.js';
-import type { FuzzTarget } from './target.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.ts';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.ts';
+import { ConnectionRig } from '../sim/world/connection-rig.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
+import { hostKeyOf, networkPassword } from '../support/members.ts';
+import { loadVectors } from '../support/vectors.ts';
+import type { FuzzTarget } from './target.ts';
 
 interface HandshakeEnd {
   readonly password: string;

@@ -1,10 +1,10 @@
 /**
  * Fuzzes the reader for Weave Net 2's database, which must reject corrupt files with a DecodeError.
  */
-import { DecodeError } from '../../lib/core/errors.js';
-import { readLegacyRouterState } from '../../router/state/legacy/decode-state.js';
-import { legacyDatabase } from '../support/original-database.js';
-import type { FuzzTarget } from './target.js';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { readLegacyRouterState } from '../../router/state/legacy/decode-state.ts';
+import { legacyDatabase } from '../support/original-database.ts';
+import type { FuzzTarget } from './target.ts';
 
 function readDatabase(input: Uint8Array): void {
   try {

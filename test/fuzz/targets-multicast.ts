@@ -1,29 +1,29 @@
 /** Fuzzes IGMP and MLD reports from workloads, and multicast group records from peers. */
 
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.ts';
 import {
   classifyMulticastFrame,
   MulticastFrameKind,
   parseMembershipReports,
-} from '../../fastdp/packet/igmp-mld.js';
+} from '../../fastdp/packet/igmp-mld.ts';
 import {
   encodeMulticastSubscriptions,
   type MulticastSubscription,
-} from '../../features/multicast/group-subscriptions.js';
-import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.js';
-import { MulticastTable } from '../../features/multicast/multicast-table.js';
-import { fromHex } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { Mac } from '../../lib/core/mac.js';
+} from '../../features/multicast/group-subscriptions.ts';
+import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.ts';
+import { MulticastTable } from '../../features/multicast/multicast-table.ts';
+import { fromHex } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { Mac } from '../../lib/core/mac.ts';
 import {
   type MulticastGroup,
   multicastGroupToMac,
   readMulticastGroup,
-} from '../../lib/core/multicast-group.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { RecordStore } from '../../mesh/records/record-store.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import type { FuzzTarget } from './target.js';
+} from '../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { RecordStore } from '../../mesh/records/record-store.ts';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
+import type { FuzzTarget } from './target.ts';
 
 const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;

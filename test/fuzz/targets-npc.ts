@@ -1,28 +1,28 @@
 /** Fuzzes the parsing, compilation and rendering of Kubernetes objects, and the nflog parser. */
 
-import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../features/kubernetes/network-policy/compiler/compiler.js';
-import { parseClusterPolicy } from '../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import { ClusterState } from '../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { parseClusterPolicy } from '../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../features/kubernetes/network-policy/compiler/parse-objects.js';
+} from '../../features/kubernetes/network-policy/compiler/parse-objects.ts';
 import {
   renderRuleset,
   renderRulesetChange,
-} from '../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import { buildStartupRuleset } from '../../features/kubernetes/network-policy/compiler/ruleset.js';
+} from '../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { buildStartupRuleset } from '../../features/kubernetes/network-policy/compiler/ruleset.ts';
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
-} from '../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { parseFlow } from '../../host/filter/parse-flow.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { parseIp } from '../../lib/core/ip.js';
-import { NetlinkWriter } from '../../lib/sys/netlink/netlink-message.js';
-import { parseLoggedPackets } from '../../lib/sys/netlink/nflog-reader.js';
-import type { FuzzTarget } from './target.js';
+} from '../../features/kubernetes/network-policy/pod-address-exchange.ts';
+import { parseFlow } from '../../host/filter/parse-flow.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import { NetlinkWriter } from '../../lib/sys/netlink/netlink-message.ts';
+import { parseLoggedPackets } from '../../lib/sys/netlink/nflog-reader.ts';
+import type { FuzzTarget } from './target.ts';
 
 const START = buildStartupRuleset({ bridge: 'weave', allowMulticast: true });
 /**

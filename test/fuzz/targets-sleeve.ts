@@ -10,23 +10,23 @@ import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
-} from '../../fastdp/io/offload/vnet-header.js';
-import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.js';
-import { ByteWriter, fromHex } from '../../lib/core/bytes.js';
-import { MAX_BATCH_DATAGRAMS } from '../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+} from '../../fastdp/io/offload/vnet-header.ts';
+import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.ts';
+import { ByteWriter, fromHex } from '../../lib/core/bytes.ts';
+import { MAX_BATCH_DATAGRAMS } from '../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   loadAesGcmBackend,
   loadAndTestAegisBackend,
   loadChaChaBackend,
-} from '../../lib/sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../lib/sys/crypto/secretbox.js';
-import type { DataCipher } from '../../mesh/overlay-transport.js';
-import { loadVectors } from '../support/vectors.js';
-import { buildIpFrame, type IpFrameSpec } from '../unit/fastdp/io/offload/frames.js';
-import { DataPlaneRig, frameRecord, RIG_PEERS, type RigCiphers } from './data-plane-rig.js';
-import { MAX_UDP_PAYLOAD_BYTES } from './guarded-ports.js';
-import type { FuzzTarget } from './target.js';
+} from '../../lib/sys/crypto/load-aead.ts';
+import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
+import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import { loadVectors } from '../support/vectors.ts';
+import { buildIpFrame, type IpFrameSpec } from '../unit/fastdp/io/offload/frames.ts';
+import { DataPlaneRig, frameRecord, RIG_PEERS, type RigCiphers } from './data-plane-rig.ts';
+import { MAX_UDP_PAYLOAD_BYTES } from './guarded-ports.ts';
+import type { FuzzTarget } from './target.ts';
 
 interface Vectors {
   readonly packets: readonly { readonly encrypted: boolean; readonly packet_hex?: string }[];

@@ -1,11 +1,11 @@
 /** Fuzzes topology updates against the peer table, route computation and the dialer. */
-import { ByteReader } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { Dialer } from '../../mesh/peer/dialer.js';
-import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.js';
-import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
-import { PeerTable } from '../../mesh/topology/peer-table.js';
+import { ByteReader } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { Dialer } from '../../mesh/peer/dialer.ts';
+import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.ts';
+import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.ts';
+import { PeerTable } from '../../mesh/topology/peer-table.ts';
 import {
   computeRoutes,
   encodeCompactTopology,
@@ -13,8 +13,8 @@ import {
   link,
   linkMap,
   seededRandom,
-} from '../support/topology.js';
-import type { FuzzTarget } from './target.js';
+} from '../support/topology.ts';
+import type { FuzzTarget } from './target.ts';
 
 const SELF = 1 as PeerName;
 

@@ -9,13 +9,13 @@
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const kinds = [ownRouter, ownRouter, legacyRouter(binary)];

@@ -6,8 +6,8 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
+import { e2e } from '../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../support/lab/host.ts';
 import {
   allocate,
   allocateFromStart,
@@ -15,12 +15,12 @@ import {
   findings,
   getRangeShares,
   keepAllocating,
-} from '../support/lab/ipam.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/lab/ipam.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const STARTS = Number(process.env['IPAM_STARTS'] ?? 1);

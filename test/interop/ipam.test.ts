@@ -14,8 +14,8 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../support/lab/host.ts';
 import {
   allocate,
   allocateMany,
@@ -25,11 +25,11 @@ import {
   getRangeShares,
   ipamSummary,
   startAllocation,
-} from '../support/lab/ipam.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/lab/ipam.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const v3 = ownRouter;

@@ -9,14 +9,14 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { holdFor, waitFor } from '../support/wait.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../support/lab/host.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 type ThreeHosts = [Host, Host, Host];
 

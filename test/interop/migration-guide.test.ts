@@ -7,11 +7,11 @@
  */
 import assert from 'node:assert/strict';
 import { copyFileSync } from 'node:fs';
-import { e2e, PASSWORD } from '../support/e2e.js';
-import { bootClones, findTokens, NPM_START } from '../support/lab/clones.js';
-import { REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import type { WholeHost } from '../support/lab/whole-host.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD } from '../support/e2e.ts';
+import { bootClones, findTokens, NPM_START } from '../support/lab/clones.ts';
+import { REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import type { WholeHost } from '../support/lab/whole-host.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const DEADLINE_MS = 60_000;

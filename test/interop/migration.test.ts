@@ -11,8 +11,8 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../support/lab/host.js';
+import { e2e, PASSWORD, startMesh } from '../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../support/lab/host.ts';
 import {
   allocate,
   allocateMany,
@@ -20,10 +20,10 @@ import {
   getAddressOwners,
   getRangeShares,
   startAllocation,
-} from '../support/lab/ipam.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { holdFor, waitFor } from '../support/wait.js';
+} from '../support/lab/ipam.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const RANGE = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];

@@ -10,15 +10,15 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../support/durations.js';
-import { e2e, PASSWORD } from '../support/e2e.js';
-import { ownRouter } from '../support/lab/host.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import type { MulticastStats } from '../support/traffic/group-stream.js';
-import { holdFor, waitFor } from '../support/wait.js';
+import { reportDuration } from '../support/durations.ts';
+import { e2e, PASSWORD } from '../support/e2e.ts';
+import { ownRouter } from '../support/lab/host.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import type { MulticastStats } from '../support/traffic/group-stream.ts';
+import { holdFor, waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const GROUP = '239.1.2.3';

@@ -12,13 +12,13 @@
  * @tools dig ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { dig, digShort } from '../support/traffic/dns-client.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { dig, digShort } from '../support/traffic/dns-client.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const legacy = legacyRouter(binary, { names: true });

@@ -10,15 +10,15 @@
  * @tools ethtool iptables tcpdump
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.js';
-import { type Host, ownRouter, type RouterKind, type RouterOptions } from '../support/lab/host.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { dataPlaneOf, transfer } from '../support/traffic/transfers.js';
-import type { GroupsResult } from '../support/traffic/udp-groups.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD, waitFullMesh } from '../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind, type RouterOptions } from '../support/lab/host.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { dataPlaneOf, transfer } from '../support/traffic/transfers.ts';
+import type { GroupsResult } from '../support/traffic/udp-groups.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const v3 = ownRouter;

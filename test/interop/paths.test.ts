@@ -5,10 +5,10 @@
  * @tools ethtool iptables
  */
 import { test } from 'node:test';
-import { BROKEN_PATHS, prepareHosts } from '../support/broken-paths.js';
-import { e2eWithSharedFixture } from '../support/e2e.js';
-import type { Lab } from '../support/lab/lab.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
+import { BROKEN_PATHS, prepareHosts } from '../support/broken-paths.ts';
+import { e2eWithSharedFixture } from '../support/e2e.ts';
+import type { Lab } from '../support/lab/lab.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const prepare = (lab: Lab) => prepareHosts(lab, legacyRouter(binary));

@@ -8,14 +8,14 @@
  * @tools ethtool iptables tcpdump
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { countMarkers, PINGS, TRUSTED, waitTrace } from '../support/relay-capture.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD, startMesh } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { countMarkers, PINGS, TRUSTED, waitTrace } from '../support/relay-capture.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const MTU = 1376;

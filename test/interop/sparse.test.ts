@@ -7,13 +7,13 @@
  * @tools ethtool iptables
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { establishedCount, startOneByOne, waitOneMesh } from '../support/many-hosts.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { establishedCount, startOneByOne, waitOneMesh } from '../support/many-hosts.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 const V3_HOSTS = 20;

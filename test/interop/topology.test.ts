@@ -7,11 +7,11 @@
  *
  * @tools ethtool iptables
  */
-import { e2e, PASSWORD, startMesh } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { waitFor } from '../support/wait.js';
+import { e2e, PASSWORD, startMesh } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import { legacyRouter, REAL_ROUTER_VARIABLE } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { waitFor } from '../support/wait.ts';
 
 const binary = process.env[REAL_ROUTER_VARIABLE] ?? '';
 

@@ -1,6 +1,6 @@
 /** Decides, from the results so far, which files are retried and whether a run has passed. */
-import type { TestJob } from './plan.js';
-import type { FileResult } from './test-file.js';
+import type { TestJob } from './plan.ts';
+import type { FileResult } from './test-file.ts';
 
 /** The maximum number of files that one run retries. More failures than this are not chance. */
 const MAX_RETRIES = 3;

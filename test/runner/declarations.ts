@@ -5,7 +5,7 @@
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.js';
+import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.ts';
 
 /** The directory of the compiled tests. */
 export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));

@@ -5,14 +5,14 @@
 import { randomInt } from 'node:crypto';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ENGINE_NAMES } from '../support/lab/docker-engines.js';
-import { SEED_VARIABLE } from '../support/seed.js';
-import { TOOL_CACHE } from '../support/tool-cache.js';
-import { hasFailed } from './attempts.js';
-import { readDeclarations } from './declarations.js';
-import { compiledTestPath } from './plan.js';
-import { describeResult } from './report.js';
-import { type FileResult, runTestFile } from './test-file.js';
+import { ENGINE_NAMES } from '../support/lab/docker-engines.ts';
+import { SEED_VARIABLE } from '../support/seed.ts';
+import { TOOL_CACHE } from '../support/tool-cache.ts';
+import { hasFailed } from './attempts.ts';
+import { readDeclarations } from './declarations.ts';
+import { compiledTestPath } from './plan.ts';
+import { describeResult } from './report.ts';
+import { type FileResult, runTestFile } from './test-file.ts';
 
 /** A JSON object that maps each trial's label to when it last started, in Unix milliseconds. */
 const HISTORY_PATH = join(TOOL_CACHE, 'explored.json');

@@ -8,9 +8,9 @@ import { once } from 'node:events';
 import { mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { setCertificatesAside, withOuterNetwork } from '../support/outer-network.js';
-import { isolation } from './isolation.js';
-import { ISOLATED_VARIABLE, PRELOAD_OPTION, sendToRunner } from './preload-protocol.js';
+import { setCertificatesAside, withOuterNetwork } from '../support/outer-network.ts';
+import { isolation } from './isolation.ts';
+import { ISOLATED_VARIABLE, PRELOAD_OPTION, sendToRunner } from './preload-protocol.ts';
 
 /** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const CLOCK_TICKS_PER_SECOND = 100;

@@ -1,9 +1,9 @@
 /** Selects the test files to run and decides their order. */
 import { readdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.js';
-import { ImportGraph } from './imports.js';
-import type { RunOptions } from './run-options.js';
+import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.ts';
+import { ImportGraph } from './imports.ts';
+import type { RunOptions } from './run-options.ts';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait

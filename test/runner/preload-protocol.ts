@@ -1,7 +1,7 @@
 /** Defines how the runner loads `isolate.ts` into a test process, and how that module replies. */
 
 /** The Node option that loads `isolate.ts`. */
-export const PRELOAD_OPTION = `--import=${new URL('./isolate.js', import.meta.url)}`;
+export const PRELOAD_OPTION = `--import=${new URL('./isolate.ts', import.meta.url)}`;
 /** Environment variable that is set inside a test's namespaces. */
 export const ISOLATED_VARIABLE = 'WEAVE_TEST_ISOLATED';
 

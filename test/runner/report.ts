@@ -7,9 +7,9 @@ import {
   findUnexpectedSkip,
   hasFailed,
   retriedAttempts,
-} from './attempts.js';
-import { STAGES } from './plan.js';
-import type { FileResult } from './test-file.js';
+} from './attempts.ts';
+import { STAGES } from './plan.ts';
+import type { FileResult } from './test-file.ts';
 
 const sum = <T>(items: readonly T[], measure: (item: T) => number): number =>
   items.reduce((total, item) => total + measure(item), 0);

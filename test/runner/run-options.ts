@@ -1,8 +1,8 @@
 /** Parses the arguments of `npm test`, `npm run verify` and `npm run explore`. */
 import { parseArgs } from 'node:util';
-import { errorText } from '../../lib/core/errors.js';
-import { UNDERLAYS } from '../support/lab/underlay.js';
-import type { Suite } from './declarations.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { UNDERLAYS } from '../support/lab/underlay.ts';
+import type { Suite } from './declarations.ts';
 
 /** The directories of test files. `structure` stands for the files at the top of `test/`. */
 export const GROUPS: readonly string[] = [

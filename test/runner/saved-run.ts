@@ -1,8 +1,8 @@
 /** Saves a gate's results after each file, so that `npm run verify` can continue on the same code. */
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { type Attempt, findUnexpectedSkip, hasFailed } from './attempts.js';
-import { renderReport } from './report.js';
+import { type Attempt, findUnexpectedSkip, hasFailed } from './attempts.ts';
+import { renderReport } from './report.ts';
 
 /** The version names the commit and any changes to it; see "Versions of builds" in releasing.md. */
 const readBuildVersion = (root: string): string =>

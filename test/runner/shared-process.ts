@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, describe } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { PeriodicTask } from '../../lib/core/io/periodic-task.js';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.ts';
 
 /** Returns the state of the process that a file must leave as it found it. */
 const processState = () => ({

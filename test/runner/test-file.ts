@@ -4,10 +4,10 @@ import { text } from 'node:stream/consumers';
 import { run } from 'node:test';
 import { spec, type TestEvent } from 'node:test/reporters';
 import { inspect } from 'node:util';
-import { setCertificatesAside } from '../support/outer-network.js';
-import { SAFETY_VIOLATION } from '../support/safety.js';
-import { THOROUGH_VARIABLE } from '../support/thoroughness.js';
-import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.js';
+import { setCertificatesAside } from '../support/outer-network.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
+import { THOROUGH_VARIABLE } from '../support/thoroughness.ts';
+import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.ts';
 
 /** Maximum number of characters of a failure's message that the summary repeats. */
 const MAX_ERROR_LENGTH = 600;

@@ -10,13 +10,13 @@
  *                           └── NAT ══ h8 … h12
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { PASSWORD } from '../support/e2e.js';
-import { hostsBehindNat } from '../support/lab/homes.js';
-import type { Host } from '../support/lab/host.js';
-import { Lab } from '../support/lab/lab.js';
-import { Workload } from '../support/lab/workload.js';
-import { waitOneMesh } from '../support/many-hosts.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { PASSWORD } from '../support/e2e.ts';
+import { hostsBehindNat } from '../support/lab/homes.ts';
+import type { Host } from '../support/lab/host.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { waitOneMesh } from '../support/many-hosts.ts';
 
 const { values } = parseProgramOptions({
   options: {

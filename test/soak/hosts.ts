@@ -10,13 +10,13 @@
  *    wn ── [hn] ──┴── switch
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { PASSWORD } from '../support/e2e.js';
-import type { Host } from '../support/lab/host.js';
-import { Lab } from '../support/lab/lab.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { establishedCount, startOneByOne, waitOneMesh } from '../support/many-hosts.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { PASSWORD } from '../support/e2e.ts';
+import type { Host } from '../support/lab/host.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { establishedCount, startOneByOne, waitOneMesh } from '../support/many-hosts.ts';
 
 const { values } = parseProgramOptions({
   options: {

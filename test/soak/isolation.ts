@@ -5,10 +5,10 @@
  *
  *    node dist/test/soak/isolation.js [--frames 100000] [--seed 1]
  */
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { Lab } from '../support/lab/lab.js';
-import { fuzzPolicyBypass } from '../support/policies/kernel/frame-search.js';
-import { PolicyRouters } from '../support/policies/kernel/routers.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { fuzzPolicyBypass } from '../support/policies/kernel/frame-search.ts';
+import { PolicyRouters } from '../support/policies/kernel/routers.ts';
 
 const { values } = parseProgramOptions({
   options: {

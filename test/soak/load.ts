@@ -1,8 +1,8 @@
 /** Generates mixed TCP and UDP traffic between two workloads during a soak test. */
 import { readFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { BackgroundProcess } from '../support/lab/lab.js';
-import type { Workload } from '../support/lab/workload.js';
+import type { BackgroundProcess } from '../support/lab/lab.ts';
+import type { Workload } from '../support/lab/workload.ts';
 
 const ECHO_PORT = '5300';
 /**

@@ -1,6 +1,6 @@
 /** Evaluates the results of the network policy churn test. */
-import type { PolicyChurnResult } from '../../bench/npc/churn.js';
-import type { SoakCheckResult } from './verdict.js';
+import type { PolicyChurnResult } from '../../bench/npc/churn.ts';
+import type { SoakCheckResult } from './verdict.ts';
 
 /**
  * The fraction of test connections that may fail although the network policies allow them. Some

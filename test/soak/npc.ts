@@ -6,10 +6,10 @@
  *   node dist/test/soak/npc.js [--minutes 5] [--seed 1] [--rate 50]
  */
 
-import { PolicyChurnTest } from '../../bench/npc/churn.js';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { Lab } from '../support/lab/lab.js';
-import { evaluatePolicyChurnResult } from './npc-verdict.js';
+import { PolicyChurnTest } from '../../bench/npc/churn.ts';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { evaluatePolicyChurnResult } from './npc-verdict.ts';
 
 const { values } = parseProgramOptions({
   options: {

@@ -12,16 +12,16 @@
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
-import { type Host, ownRouter } from '../support/lab/host.js';
-import { Lab } from '../support/lab/lab.js';
-import { legacyRouter } from '../support/lab/real-router.js';
-import { switchedHosts } from '../support/lab/topologies.js';
-import { Workload } from '../support/lab/workload.js';
-import { waitFor } from '../support/wait.js';
-import { MixedTrafficGenerator } from './load.js';
-import { evaluateSoakSamples, type SoakSample } from './verdict.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.ts';
+import { type Host, ownRouter } from '../support/lab/host.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { legacyRouter } from '../support/lab/real-router.ts';
+import { switchedHosts } from '../support/lab/topologies.ts';
+import { Workload } from '../support/lab/workload.ts';
+import { waitFor } from '../support/wait.ts';
+import { MixedTrafficGenerator } from './load.ts';
+import { evaluateSoakSamples, type SoakSample } from './verdict.ts';
 
 /** The default MTU of Weave Net 2. */
 const WORKLOAD_MTU = 1376;

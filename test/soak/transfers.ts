@@ -8,12 +8,12 @@
  *
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */
-import { parseProgramOptions } from '../../lib/core/io/developer-tools.js';
-import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.js';
-import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.js';
-import { Lab } from '../support/lab/lab.js';
-import { hostsOnLossyLink } from '../support/lab/topologies.js';
-import type { Workload } from '../support/lab/workload.js';
+import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
+import { loadAndTestAegisBackend } from '../../lib/sys/crypto/load-aead.ts';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../support/e2e.ts';
+import { Lab } from '../support/lab/lab.ts';
+import { hostsOnLossyLink } from '../support/lab/topologies.ts';
+import type { Workload } from '../support/lab/workload.ts';
 import {
   CIPHERS as COMMON_CIPHERS,
   dataPlaneOf,
@@ -23,8 +23,8 @@ import {
   type Transfer,
   transfer,
   transferLimitMs,
-} from '../support/traffic/transfers.js';
-import { waitFor } from '../support/wait.js';
+} from '../support/traffic/transfers.ts';
+import { waitFor } from '../support/wait.ts';
 
 const GIB = 2 ** 30;
 const PORT = '5001';

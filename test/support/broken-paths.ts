@@ -7,14 +7,14 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { reportDuration } from './durations.js';
-import { attachWorkloadPerHost, PASSWORD } from './e2e.js';
-import { type Host, ownRouter, type RouterKind } from './lab/host.js';
-import type { Lab } from './lab/lab.js';
-import { switchedHosts } from './lab/topologies.js';
-import type { Workload } from './lab/workload.js';
-import { PingStream, pingArguments } from './traffic/ping-stream.js';
-import { holdFor, waitFor } from './wait.js';
+import { reportDuration } from './durations.ts';
+import { attachWorkloadPerHost, PASSWORD } from './e2e.ts';
+import { type Host, ownRouter, type RouterKind } from './lab/host.ts';
+import type { Lab } from './lab/lab.ts';
+import { switchedHosts } from './lab/topologies.ts';
+import type { Workload } from './lab/workload.ts';
+import { PingStream, pingArguments } from './traffic/ping-stream.ts';
+import { holdFor, waitFor } from './wait.ts';
 
 const BROKEN_MS = 4_000;
 const MTU = 1_500;

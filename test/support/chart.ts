@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { parseAllDocuments } from 'yaml';
-import { runSync } from './shell.js';
-import { projectRoot } from './vectors.js';
+import { runSync } from './shell.ts';
+import { projectRoot } from './vectors.ts';
 
 export const CHART_DIRECTORY = join(projectRoot, 'deploy/kubernetes/chart');
 

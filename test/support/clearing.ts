@@ -11,12 +11,12 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { fileURLToPath } from 'node:url';
-import { errorText } from '../../lib/core/errors.js';
-import { identifyProblem } from '../../lib/core/problem.js';
-import type { CallFault, CallsReply, CallsRequest } from './lab/failing-calls-agent.js';
-import { type Host, type RouterOptions, WEAVER } from './lab/host.js';
-import { searchSize } from './thoroughness.js';
-import { holdFor, underLoad, waitFor } from './wait.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { identifyProblem } from '../../lib/core/problem.ts';
+import type { CallFault, CallsReply, CallsRequest } from './lab/failing-calls-agent.ts';
+import { type Host, type RouterOptions, WEAVER } from './lab/host.ts';
+import { searchSize } from './thoroughness.ts';
+import { holdFor, underLoad, waitFor } from './wait.ts';
 
 const AGENT = fileURLToPath(new URL('lab/failing-calls-agent.js', import.meta.url));
 /** Long enough for two rounds of the host's reconciliation. All seconds are the router's. */

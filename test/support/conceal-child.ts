@@ -2,7 +2,7 @@
  * Child process for the `concealSecrets` tests. It hides its secrets, prints the result and waits
  * to be inspected.
  */
-import { concealSecrets } from '../../router/options/conceal-secrets.js';
+import { concealSecrets } from '../../router/options/conceal-secrets.ts';
 
 const given = concealSecrets('weaver');
 const children = process.env['WEAVE_PASSWORD'] ?? 'nothing';

@@ -11,8 +11,8 @@ import {
   rmSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { inOuterNetwork } from './outer-network.js';
-import { TOOL_CACHE } from './tool-cache.js';
+import { inOuterNetwork } from './outer-network.ts';
+import { TOOL_CACHE } from './tool-cache.ts';
 
 const MICROMAMBA = ['micromamba', 'create', '-y', '-q', '-c', 'conda-forge'];
 const INSTALL_TIMEOUT_MS = 45 * 60_000;

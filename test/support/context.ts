@@ -1,13 +1,13 @@
 /** Builds the router's context, and other partial fakes, so that the compiler checks them. */
 
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { Scope } from '../../lib/core/scope.js';
-import type { RouterContext } from '../../router/context.js';
-import { EMPTY_STATE } from '../../router/state/state-store.js';
-import type { FeatureContext } from '../../workloads/context.js';
-import { testEnv } from './env.js';
-import { loadRouterConfig } from './load-router-config.js';
-import { MemoryState } from './policy-authority.js';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { Scope } from '../../lib/core/scope.ts';
+import type { RouterContext } from '../../router/context.ts';
+import { EMPTY_STATE } from '../../router/state/state-store.ts';
+import type { FeatureContext } from '../../workloads/context.ts';
+import { testEnv } from './env.ts';
+import { loadRouterConfig } from './load-router-config.ts';
+import { MemoryState } from './policy-authority.ts';
 
 /** A `T` from which any member, at any depth, may be omitted. */
 export type Fake<T> = T | PartialFake<T>;

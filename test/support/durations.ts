@@ -3,7 +3,7 @@
  * elapsed time, because it depends on the other files that run concurrently.
  */
 import { appendFileSync } from 'node:fs';
-import type { DurationName } from '../../bench/limits/time-limits.js';
+import type { DurationName } from '../../bench/limits/time-limits.ts';
 
 /** The environment variable with the path of a file that receives one JSON `Duration` per line. */
 export const DURATIONS_VARIABLE = 'WEAVE_TEST_DURATIONS';

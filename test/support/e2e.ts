@@ -2,11 +2,11 @@
  * Shared setup for end-to-end tests: requirement checks, the lab, logs on failure and mesh startup.
  */
 import { type TestContext, test } from 'node:test';
-import type { Host, RouterOptions } from './lab/host.js';
-import { Lab } from './lab/lab.js';
-import { Workload } from './lab/workload.js';
-import { requireBpf, requireNetns, requireTool, requireTun } from './requirements.js';
-import { IN_KERNEL_VARIABLE } from './thoroughness.js';
+import type { Host, RouterOptions } from './lab/host.ts';
+import { Lab } from './lab/lab.ts';
+import { Workload } from './lab/workload.ts';
+import { requireBpf, requireNetns, requireTool, requireTun } from './requirements.ts';
+import { IN_KERNEL_VARIABLE } from './thoroughness.ts';
 
 export const PASSWORD = 'a-password-of-the-tests-5e1d';
 

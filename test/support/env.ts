@@ -1,10 +1,10 @@
 /** Builds the `Env` of a service under test. */
-import { systemClock } from '../../lib/core/clock.js';
-import type { Env } from '../../lib/core/env.js';
-import { HealthTracker } from '../../lib/core/health-tracker.js';
-import { Scheduler } from '../../lib/core/io/scheduler.js';
-import { type Logger, silentLogger } from '../../lib/core/log.js';
-import { systemRandom } from '../../lib/sys/random.js';
+import { systemClock } from '../../lib/core/clock.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { HealthTracker } from '../../lib/core/health-tracker.ts';
+import { Scheduler } from '../../lib/core/io/scheduler.ts';
+import { type Logger, silentLogger } from '../../lib/core/log.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
 
 export const newHealth = (log: Logger = silentLogger): HealthTracker =>
   new HealthTracker({ clock: systemClock, log });

@@ -7,8 +7,8 @@ import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { toHex } from '../../lib/core/bytes.js';
-import { projectRoot } from './vectors.js';
+import { toHex } from '../../lib/core/bytes.ts';
+import { projectRoot } from './vectors.ts';
 
 /** Byte strings longer than this are shown as a length and a digest. */
 const SHOWN_BYTES = 28;

@@ -4,7 +4,7 @@ import {
   DOCKER_BRIDGES,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
-} from '../../host/firewall/ruleset-input.js';
+} from '../../host/firewall/ruleset-input.ts';
 
 export const BRIDGE_MAC = '82:00:00:00:00:01';
 

@@ -1,8 +1,8 @@
 /** Formats a simulated allocator's problems as `weave ipam check` would print them. */
 
 import assert from 'node:assert/strict';
-import type { IpamStateMachine } from '../../ipam/allocator.js';
-import { formatProblem } from '../../lib/core/problem.js';
+import type { IpamStateMachine } from '../../ipam/allocator.ts';
+import { formatProblem } from '../../lib/core/problem.ts';
 
 /** Also checks, in every scenario, that advice which can cause duplicate addresses is a choice. */
 export function ipamCheckLines(

@@ -1,6 +1,6 @@
 /** Generates the peers of a large Kubernetes cluster, with a cloud's long node names. */
-import type { ClusterPeer } from '../../features/kubernetes/node/cluster-record.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
+import type { ClusterPeer } from '../../features/kubernetes/node/cluster-record.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
 
 export const generateClusterPeers = (count: number): ClusterPeer[] =>
   Array.from({ length: count }, (_, index) => ({

@@ -1,6 +1,6 @@
 /** The IPAM tuning of Weave Net 2, for simulating its peers and replaying its recordings. */
-import { PEER_LEAVE_VERSION_INCREMENT } from '../../ipam/ring/ring.js';
-import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.js';
+import { PEER_LEAVE_VERSION_INCREMENT } from '../../ipam/ring/ring.ts';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../ipam/tuning.ts';
 
 export const LEGACY_IPAM_TUNING: IpamTuning = {
   ...DEFAULT_IPAM_TUNING,

@@ -1,6 +1,6 @@
 /** Builds a router configuration from a command line, without reading any file. */
 import assert from 'node:assert/strict';
-import { type LoadedConfig, parseStartupAction } from '../../router/options/router-config.js';
+import { type LoadedConfig, parseStartupAction } from '../../router/options/router-config.ts';
 
 export function loadRouterConfig(argv: readonly string[]): LoadedConfig {
   const readFile = () => ({ ok: false, isMissing: true, text: 'no such file' }) as const;

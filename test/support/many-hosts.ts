@@ -1,8 +1,8 @@
 /**
  * Starts many routers on one machine in sequence, giving each up to two running routers as peers.
  */
-import type { Host, RouterOptions } from './lab/host.js';
-import { waitFor } from './wait.js';
+import type { Host, RouterOptions } from './lab/host.ts';
+import { waitFor } from './wait.ts';
 
 /** Timeout per host, because all routers share one machine's CPU. */
 const MS_PER_HOST = 2_000;

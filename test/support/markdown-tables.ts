@@ -1,7 +1,7 @@
 /** Reads the tables of the project's documents, so that tests can hold the code to them. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { projectRoot } from './vectors.js';
+import { projectRoot } from './vectors.ts';
 
 /** Returns the cells of all table rows in one section of a document. */
 export function readTableRows(path: string, heading: string): string[][] {

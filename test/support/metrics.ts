@@ -1,8 +1,8 @@
 /** Scrapes the metrics of single features. */
 import assert from 'node:assert/strict';
 import { Registry } from 'prom-client';
-import { type Logger, silentLogger } from '../../lib/core/log.js';
-import { ReportMetrics } from '../../lib/core/metrics.js';
+import { type Logger, silentLogger } from '../../lib/core/log.ts';
+import { ReportMetrics } from '../../lib/core/metrics.ts';
 
 /** A logger that makes a scrape fail if a collector fails. */
 export const failingLogger: Logger = {

@@ -2,7 +2,7 @@
  * Database files recorded from Weave Net 2. See data/original-database.json for how they were made.
  */
 import { gunzipSync } from 'node:zlib';
-import { loadVectors } from './vectors.js';
+import { loadVectors } from './vectors.ts';
 
 const files =
   loadVectors<Readonly<Record<'small' | 'grown' | 'wide', string>>>('original-database.json');

@@ -3,8 +3,8 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { newReleaseKey, publishRepository } from './release-key.js';
-import { runOk } from './shell.js';
+import { newReleaseKey, publishRepository } from './release-key.ts';
+import { runOk } from './shell.ts';
 
 export const REPOSITORY_TOOLS = ['gpg', 'dpkg-deb', 'apt-ftparchive', 'createrepo_c', 'rpmbuild'];
 

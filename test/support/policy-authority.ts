@@ -1,11 +1,11 @@
 /** Builds the membership state and the `state.json` sections that rules and routes depend on. */
-import { selectPublications } from '../../features/publications/publication.js';
-import { encodeUtf8 } from '../../lib/core/bytes.js';
-import { RequestError } from '../../lib/core/errors.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import { membersOf } from './members.js';
+import { selectPublications } from '../../features/publications/publication.ts';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { membersOf } from './members.ts';
 
 export const POLICY_PASSWORD = encodeUtf8('the password of the policy tests');
 

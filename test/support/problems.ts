@@ -1,16 +1,16 @@
 /** Helpers for tests of the list of problems. */
 
-import { fromServedReport } from '../../lib/api/report-layout.js';
-import type { HealthTracker } from '../../lib/core/health-tracker.js';
+import { fromServedReport } from '../../lib/api/report-layout.ts';
+import type { HealthTracker } from '../../lib/core/health-tracker.ts';
 import {
   defineFault,
   defineWarning,
   type Fix,
   formatProblem,
   type Problem,
-} from '../../lib/core/problem.js';
-import { assembleProblems } from '../../lib/health/problem-list.js';
-import type { ServedReport } from './served-report.js';
+} from '../../lib/core/problem.ts';
+import { assembleProblems } from '../../lib/health/problem-list.ts';
+import type { ServedReport } from './served-report.ts';
 
 /** Returns a tracker's problems as `weave status --full` prints them. */
 export const problemLines = (health: HealthTracker): string[] => health.list().map(formatProblem);

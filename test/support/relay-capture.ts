@@ -7,9 +7,9 @@
 import assert from 'node:assert/strict';
 import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Host } from './lab/host.js';
-import type { Workload } from './lab/workload.js';
-import { waitFor } from './wait.js';
+import type { Host } from './lab/host.ts';
+import type { Workload } from './lab/workload.ts';
+import { waitFor } from './wait.ts';
 
 export const TRUSTED = ['--trusted-subnets', '198.51.100.0/24'];
 /** The ping payload pattern, which is `marker of two w` in hex. */

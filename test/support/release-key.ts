@@ -4,10 +4,10 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { buildRepository } from '../../deploy/package/apt-dnf-repository.js';
-import { RELEASE_PUBLIC_KEY_FILE } from '../../deploy/package/release-files.js';
-import { runSync } from './shell.js';
-import { projectRoot } from './vectors.js';
+import { buildRepository } from '../../deploy/package/apt-dnf-repository.ts';
+import { RELEASE_PUBLIC_KEY_FILE } from '../../deploy/package/release-files.ts';
+import { runSync } from './shell.ts';
+import { projectRoot } from './vectors.ts';
 
 export interface ReleaseKey {
   /** The path of the public key. */

@@ -9,15 +9,15 @@
  */
 
 import type { TestContext } from 'node:test';
-import type { FirewallKind } from '../../cli/doctor/firewall-checks.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { CONNECTION_ERRORS, type ConnectionError } from '../../lib/health/connection-problems.js';
-import { e2e } from './e2e.js';
-import type { Host } from './lab/host.js';
-import { switchedHosts } from './lab/topologies.js';
-import { NEAR } from './lab/underlay.js';
-import { WholeHost } from './lab/whole-host.js';
-import { waitFor } from './wait.js';
+import type { FirewallKind } from '../../cli/doctor/firewall-checks.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { CONNECTION_ERRORS, type ConnectionError } from '../../lib/health/connection-problems.ts';
+import { e2e } from './e2e.ts';
+import type { Host } from './lab/host.ts';
+import { switchedHosts } from './lab/topologies.ts';
+import { NEAR } from './lab/underlay.ts';
+import { WholeHost } from './lab/whole-host.ts';
+import { waitFor } from './wait.ts';
 
 const PAIRS = 2;
 const DEADLINE_MS = 15_000;

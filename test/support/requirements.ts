@@ -5,13 +5,13 @@
 import { spawnSync } from 'node:child_process';
 import { accessSync, constants, existsSync, readFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { findProgram } from '../../lib/core/io/developer-tools.js';
-import type { Family } from '../../lib/core/ip.js';
-import { BpfMap } from '../../lib/sys/bpf/bpf.js';
-import { loadAegisBackend } from '../../lib/sys/crypto/aegis.js';
-import { assertDeclared } from '../runner/declarations.js';
-import '../runner/isolate.js';
-import { NETWORK_TOOLS } from '../runner/tools.js';
+import { findProgram } from '../../lib/core/io/developer-tools.ts';
+import type { Family } from '../../lib/core/ip.ts';
+import { BpfMap } from '../../lib/sys/bpf/bpf.ts';
+import { loadAegisBackend } from '../../lib/sys/crypto/aegis.ts';
+import { assertDeclared } from '../runner/declarations.ts';
+import '../runner/isolate.ts';
+import { NETWORK_TOOLS } from '../runner/tools.ts';
 
 type Skippable = Pick<TestContext, 'skip'>;
 

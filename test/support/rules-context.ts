@@ -1,9 +1,9 @@
 /** Builds the context of the access rules for a host without addresses, LANs or IPv6. */
-import { DnsNameTable } from '../../dns/name-table.js';
-import type { WithDns } from '../../features/access/context.js';
-import type { CommandContext } from '../../features/access/explain/known-targets.js';
-import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import { type Fake, fake, testContext } from './context.js';
+import { DnsNameTable } from '../../dns/name-table.ts';
+import type { WithDns } from '../../features/access/context.ts';
+import type { CommandContext } from '../../features/access/explain/known-targets.ts';
+import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import { type Fake, fake, testContext } from './context.ts';
 
 type Context = WithDns<CommandContext>;
 

@@ -3,8 +3,8 @@
  * from `lib/api/report-layout.ts`, so that the tests notice if a key of Weave Net 2 changes.
  * Source: spec/weave-net-2/http-api.md 8.
  */
-import { toServedReport } from '../../lib/api/report-layout.js';
-import type * as Native from '../../lib/api/status-report.js';
+import { toServedReport } from '../../lib/api/report-layout.ts';
+import type * as Native from '../../lib/api/status-report.ts';
 
 /** A list that is `null` when empty, as in Weave Net 2. Clients must accept both forms. */
 type NullableList<T> = readonly T[] | null;

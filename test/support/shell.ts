@@ -1,6 +1,6 @@
 /** Runs commands for end-to-end tests and benchmarks, with captured output and a timeout. */
 import { execFile, spawnSync } from 'node:child_process';
-import { generousTimeoutMs } from './wait.js';
+import { generousTimeoutMs } from './wait.ts';
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 const MAX_OUTPUT_BYTES = 16 * 1024 * 1024;

@@ -1,10 +1,10 @@
 /** Two stream ports with a wire between them, whose datagrams the caller delivers or drops. */
 import { createHmac, hkdfSync } from 'node:crypto';
-import { extractX25519PublicKey, HostKey } from '../../lib/core/crypto/host-key.js';
-import { type Endpoint, parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { type StreamEvent, StreamPort } from '../../mesh/pair/stream-port.js';
-import { SeededRandom } from '../sim/world/seeded-random.js';
+import { extractX25519PublicKey, HostKey } from '../../lib/core/crypto/host-key.ts';
+import { type Endpoint, parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { type StreamEvent, StreamPort } from '../../mesh/pair/stream-port.ts';
+import { SeededRandom } from '../sim/world/seeded-random.ts';
 
 const KEYS = [1, 2].map((seed) => new HostKey(new Uint8Array(32).fill(seed)));
 

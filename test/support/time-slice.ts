@@ -1,6 +1,6 @@
 /** Reads the scheduler's settings for the calling thread. Source: sched_getattr(2). */
-import { declareCFunction, type Pointer } from '../../lib/sys/libc.js';
-import { NativeMemory } from '../../lib/sys/native-memory.js';
+import { declareCFunction, type Pointer } from '../../lib/sys/libc.ts';
+import { NativeMemory } from '../../lib/sys/native-memory.ts';
 
 const SCHED_GETATTR = process.arch === 'x64' ? 315 : 275;
 const ATTR_BYTES = 48;

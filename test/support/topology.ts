@@ -1,13 +1,13 @@
 /** Builds and compares topology entries in tests. */
-import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
 import {
   CompactTopologyWriter,
   type TopologyEntryUpdate,
-} from '../../mesh/topology/compact-topology-codec.js';
-import { LinkGraphBuilder, type TopologyView } from '../../mesh/topology/link-graph.js';
-import type { PeerEntry, PeerLink } from '../../mesh/topology/peer-entry.js';
-import { Routes } from '../../mesh/topology/routes.js';
+} from '../../mesh/topology/compact-topology-codec.ts';
+import { LinkGraphBuilder, type TopologyView } from '../../mesh/topology/link-graph.ts';
+import type { PeerEntry, PeerLink } from '../../mesh/topology/peer-entry.ts';
+import { Routes } from '../../mesh/topology/routes.ts';
 
 /** A peer as described in the test vectors. */
 export interface VectorPeer {

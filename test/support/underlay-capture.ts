@@ -1,8 +1,8 @@
 /** Checks whether the requests and answers of cluster/web.ts are readable on a link. */
 import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
-import type { Lab } from './lab/lab.js';
-import { waitFor } from './wait.js';
+import type { Lab } from './lab/lab.ts';
+import { waitFor } from './wait.ts';
 
 const LIMIT_MS = 30_000;
 /** The prefix for the names of web servers, which their answers contain. */

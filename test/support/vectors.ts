@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { toHex } from '../../lib/core/bytes.js';
+import { toHex } from '../../lib/core/bytes.ts';
 
 /** The repository root, found by searching upwards from the compiled file. */
 export const projectRoot = findRoot(dirname(fileURLToPath(import.meta.url)));

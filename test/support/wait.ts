@@ -1,8 +1,8 @@
 /** Polling and timeout helpers for end-to-end tests. */
 import { availableParallelism, loadavg } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { errorText } from '../../lib/core/errors.js';
-import { SAFETY_VIOLATION } from './safety.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { SAFETY_VIOLATION } from './safety.ts';
 
 const POLL_INTERVAL_MS = 50;
 const MAX_INTERVAL_MS = 1000;

@@ -24,11 +24,11 @@ import {
 } from 'kubernetes-models/rbac.authorization.k8s.io/v1';
 import { ConfigMap, Secret, ServiceAccount } from 'kubernetes-models/v1';
 import { parse as parseYaml } from 'yaml';
-import { buildReleaseManifest } from '../../deploy/package/release-files.js';
-import { REPLACEMENT_POD_WAIT_MS } from '../../features/kubernetes/node/rollout-coordinator.js';
-import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.js';
-import { findProgram } from '../support/cluster/programs.js';
-import { runSync } from '../support/shell.js';
+import { buildReleaseManifest } from '../../deploy/package/release-files.ts';
+import { REPLACEMENT_POD_WAIT_MS } from '../../features/kubernetes/node/rollout-coordinator.ts';
+import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.ts';
+import { findProgram } from '../support/cluster/programs.ts';
+import { runSync } from '../support/shell.ts';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const folder = join(projectRoot, 'deploy/kubernetes');

@@ -10,66 +10,66 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { DropReason } from '../../fastdp/drop-reason.js';
-import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.js';
-import { deriveEpochKeys, derivePieceAlias, getAeadFactory } from '../../fastdp/keys/epoch-keys.js';
-import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.js';
-import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.js';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.ts';
+import { DropReason } from '../../fastdp/drop-reason.ts';
+import { ReceiveKeys, SendKeys } from '../../fastdp/keys/aead-keys.ts';
+import { deriveEpochKeys, derivePieceAlias, getAeadFactory } from '../../fastdp/keys/epoch-keys.ts';
+import { PairKeyring } from '../../fastdp/keys/peer-pair-keyring.ts';
+import { writeEncapsulationHeader, writeU48 } from '../../fastdp/packet/datagram-layout.ts';
 import {
   cutIntoPieces,
   joinPieces,
   PIECE_HEADER_BYTES,
   pieceOverheadBytes,
-} from '../../fastdp/packet/pieces.js';
+} from '../../fastdp/packet/pieces.ts';
 import {
   decodeMulticastSubscriptions,
   encodeMulticastSubscriptions,
-} from '../../features/multicast/group-subscriptions.js';
+} from '../../features/multicast/group-subscriptions.ts';
 import {
   JoinExchange,
   type JoinTokenIssuer,
   runJoinInitiator,
   runJoinResponder,
-} from '../../lib/api/join/exchange.js';
-import { formatJoinToken } from '../../lib/api/join/token.js';
-import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../lib/core/bytes.js';
-import type { Clock } from '../../lib/core/clock.js';
-import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../lib/core/crypto/network-password.js';
-import { parseEndpoint } from '../../lib/core/ip.js';
-import { readMulticastGroup } from '../../lib/core/multicast-group.js';
-import { type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import type { Random } from '../../lib/core/random.js';
+} from '../../lib/api/join/exchange.ts';
+import { formatJoinToken } from '../../lib/api/join/token.ts';
+import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../lib/core/bytes.ts';
+import type { Clock } from '../../lib/core/clock.ts';
+import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.ts';
+import { parseNetworkPassword } from '../../lib/core/crypto/network-password.ts';
+import { parseEndpoint } from '../../lib/core/ip.ts';
+import { readMulticastGroup } from '../../lib/core/multicast-group.ts';
+import { type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import type { Random } from '../../lib/core/random.ts';
 import {
   loadAesGcmBackend,
   loadAndTestAegisBackend,
   loadChaChaBackend,
-} from '../../lib/sys/crypto/load-aead.js';
-import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.js';
-import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digest-sync.js';
-import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import * as lan from '../../mesh/lan/lan-announcement.js';
-import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.js';
+} from '../../lib/sys/crypto/load-aead.ts';
+import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/control-message.ts';
+import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digest-sync.ts';
+import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import * as lan from '../../mesh/lan/lan-announcement.ts';
+import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
-} from '../../mesh/members/membership-messages.js';
-import { NetworkMembership } from '../../mesh/members/network-membership.js';
-import * as trust from '../../mesh/members/trust-record.js';
-import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.js';
-import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.js';
-import * as claims from '../../mesh/peer/peer-name-conflict-resolver.js';
-import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.js';
-import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.js';
-import * as records from '../../mesh/records/signed-record.js';
-import * as changes from '../../mesh/topology/compact-topology-codec.js';
-import { RouterInfoExchange } from '../../router/peers/router-info-exchange.js';
-import { ConnectionRig } from '../sim/world/connection-rig.js';
-import { requireAegis } from '../support/requirements.js';
-import { exchange, openStream } from '../support/stream-pair.js';
-import { encodeCompactTopology } from '../support/topology.js';
-import { asJson, loadVectors, projectRoot } from '../support/vectors.js';
+} from '../../mesh/members/membership-messages.ts';
+import { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import * as trust from '../../mesh/members/trust-record.ts';
+import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.ts';
+import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.ts';
+import * as claims from '../../mesh/peer/peer-name-conflict-resolver.ts';
+import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.ts';
+import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.ts';
+import * as records from '../../mesh/records/signed-record.ts';
+import * as changes from '../../mesh/topology/compact-topology-codec.ts';
+import { RouterInfoExchange } from '../../router/peers/router-info-exchange.ts';
+import { ConnectionRig } from '../sim/world/connection-rig.ts';
+import { requireAegis } from '../support/requirements.ts';
+import { exchange, openStream } from '../support/stream-pair.ts';
+import { encodeCompactTopology } from '../support/topology.ts';
+import { asJson, loadVectors, projectRoot } from '../support/vectors.ts';
 
 // biome-ignore lint/suspicious/noExplicitAny: each format has its own fields, and a wrong one fails
 type Input = any;

@@ -7,56 +7,56 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { decodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { decodeConfirmationMessage } from '../../features/access/commands/change-confirmer.js';
-import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
-import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
-import { RttExchange } from '../../features/dashboard/rtt-exchange.js';
-import { decodeSurveyMessage } from '../../features/dashboard/survey-message.js';
-import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
-import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
-import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.js';
-import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { HandOverService } from '../../features/membership/hand-over-service.js';
-import { JoinForwarder } from '../../features/membership/join-forwarder.js';
-import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
-import { decodePublicationMessage } from '../../features/publications/publication-channel.js';
-import { decodeVerdicts } from '../../features/publications/verdict-board.js';
-import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.js';
-import { RTT_ENCODING } from '../../lib/api/network-overview.js';
-import { ByteReader, fromHex } from '../../lib/core/bytes.js';
-import { parseIp } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
+import { decodeDnsNameEntries } from '../../dns/name-replicator.ts';
+import { decodeConfirmationMessage } from '../../features/access/commands/change-confirmer.ts';
+import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.ts';
+import { decodeRuleFault } from '../../features/access/rules/rule-faults.ts';
+import { RttExchange } from '../../features/dashboard/rtt-exchange.ts';
+import { decodeSurveyMessage } from '../../features/dashboard/survey-message.ts';
+import { decodeNetworkRecord } from '../../features/docker/network-entry.ts';
+import { decodeProjectCopies } from '../../features/docker/placements/project-directory.ts';
+import { decodeExitRecord, decodeRouteRecord } from '../../features/gateway/route-record.ts';
+import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.ts';
+import { HandOverService } from '../../features/membership/hand-over-service.ts';
+import { JoinForwarder } from '../../features/membership/join-forwarder.ts';
+import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.ts';
+import { decodePublicationMessage } from '../../features/publications/publication-channel.ts';
+import { decodeVerdicts } from '../../features/publications/verdict-board.ts';
+import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.ts';
+import { RTT_ENCODING } from '../../lib/api/network-overview.ts';
+import { ByteReader, fromHex } from '../../lib/core/bytes.ts';
+import { parseIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   GOSSIP_TAGS,
   type GossipMessage,
-} from '../../mesh/control-message.js';
-import type { PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import { decodeMembershipMessage } from '../../mesh/members/membership-messages.js';
-import { decodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import { HolePunchManager } from '../../mesh/pair/hole-punch-manager.js';
-import { readNatCandidates } from '../../mesh/pair/nat-candidates.js';
-import { decodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.js';
-import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.js';
+} from '../../mesh/control-message.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import { decodeMembershipMessage } from '../../mesh/members/membership-messages.ts';
+import { decodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import { HolePunchManager } from '../../mesh/pair/hole-punch-manager.ts';
+import { readNatCandidates } from '../../mesh/pair/nat-candidates.ts';
+import { decodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.ts';
+import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.ts';
 import {
   decodeSignedRecords,
   HOST_RECORD_TYPE,
   type RecordPubSub,
-} from '../../mesh/records/signed-record.js';
-import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
-import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.js';
-import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
-import { decodeCheckMessage } from '../../router/delivery/probe-exchange.js';
-import { PeerLivenessChecker } from '../../router/peers/peer-liveness-checker.js';
-import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
-import { decodeContainerSummaries } from '../../workloads/containers/container-directory.js';
-import { fake } from '../support/context.js';
-import { testEnv } from '../support/env.js';
-import { asJson, assertIncludes, loadVectors, projectRoot } from '../support/vectors.js';
+} from '../../mesh/records/signed-record.ts';
+import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.ts';
+import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.ts';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.ts';
+import { decodeCheckMessage } from '../../router/delivery/probe-exchange.ts';
+import { PeerLivenessChecker } from '../../router/peers/peer-liveness-checker.ts';
+import { decodeRouterInfo } from '../../router/peers/router-info-exchange.ts';
+import { decodeContainerSummaries } from '../../workloads/containers/container-directory.ts';
+import { fake } from '../support/context.ts';
+import { testEnv } from '../support/env.ts';
+import { asJson, assertIncludes, loadVectors, projectRoot } from '../support/vectors.ts';
 
 const FILE = '3.0.0/messages.json';
 const fixtures = loadVectors<{ kind: string; messages: string[]; meaning?: unknown }[]>(FILE);

@@ -18,37 +18,37 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
-import { dockerStateSection } from '../../features/docker/state.js';
-import { createIdentityFile } from '../../features/kubernetes/node/network-identity.js';
-import { NodeFileManager } from '../../features/kubernetes/node/node-file-manager.js';
-import { PodRange } from '../../features/kubernetes/node/pod-range.js';
-import { issuedTokenSchema } from '../../features/membership/join-token-registry.js';
-import { MembershipStore } from '../../features/membership/membership-store.js';
-import { formatPorts } from '../../features/publications/publication.js';
-import { formatCniAttachmentId } from '../../lib/api/cni-endpoint.js';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
+import { dockerStateSection } from '../../features/docker/state.ts';
+import { createIdentityFile } from '../../features/kubernetes/node/network-identity.ts';
+import { NodeFileManager } from '../../features/kubernetes/node/node-file-manager.ts';
+import { PodRange } from '../../features/kubernetes/node/pod-range.ts';
+import { issuedTokenSchema } from '../../features/membership/join-token-registry.ts';
+import { MembershipStore } from '../../features/membership/membership-store.ts';
+import { formatPorts } from '../../features/publications/publication.ts';
+import { formatCniAttachmentId } from '../../lib/api/cni-endpoint.ts';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
 import {
   hasSpooledRequest,
   listSpooledRequests,
   readSpooledRequest,
-} from '../../lib/api/io/cni-spool.js';
+} from '../../lib/api/io/cni-spool.ts';
 import {
   readJoinHistory,
   readKnownPasswords,
   readPendingJoin,
-} from '../../lib/api/join/io/join-files.js';
-import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.js';
-import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.js';
-import { checkStateFiles } from '../../router/state/check-state-files.js';
-import { StateStore } from '../../router/state/state-store.js';
-import { IpamFileStore } from '../../workloads/addresses/ipam-store.js';
-import { cniStoreSection, spooledRequestSchema } from '../../workloads/cni/index.js';
-import { WorkloadStore } from '../../workloads/registry/workload-store.js';
-import { fake } from '../support/context.js';
-import { testEnv } from '../support/env.js';
-import { listPublications } from '../support/policy-authority.js';
-import { assertIncludes, projectRoot } from '../support/vectors.js';
+} from '../../lib/api/join/io/join-files.ts';
+import { DurableFile, STATE_VERSION } from '../../lib/core/io/durable-file.ts';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { checkStateFiles } from '../../router/state/check-state-files.ts';
+import { StateStore } from '../../router/state/state-store.ts';
+import { IpamFileStore } from '../../workloads/addresses/ipam-store.ts';
+import { cniStoreSection, spooledRequestSchema } from '../../workloads/cni/index.ts';
+import { WorkloadStore } from '../../workloads/registry/workload-store.ts';
+import { fake } from '../support/context.ts';
+import { testEnv } from '../support/env.ts';
+import { listPublications } from '../support/policy-authority.ts';
+import { assertIncludes, projectRoot } from '../support/vectors.ts';
 
 const FIXTURES = join(projectRoot, 'test/vectors/data/3.0.0');
 const FILES = readdirSync(FIXTURES, { recursive: true, encoding: 'utf8' }).filter(

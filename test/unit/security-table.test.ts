@@ -1,10 +1,10 @@
 /** Checks the tables of the security documents against the code. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { REACHABILITY, type ZoneFeature } from '../../host/firewall/zones.js';
-import { CONTROL_TAG } from '../../mesh/control-message.js';
-import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.js';
-import { readTableRows } from '../support/markdown-tables.js';
+import { REACHABILITY, type ZoneFeature } from '../../host/firewall/zones.ts';
+import { CONTROL_TAG } from '../../mesh/control-message.ts';
+import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.ts';
+import { readTableRows } from '../support/markdown-tables.ts';
 
 const rows = readTableRows('spec/security-details.md', 'Messages and records');
 const findRow = (pattern: string) => rows.find(([name = '']) => new RegExp(pattern).test(name));

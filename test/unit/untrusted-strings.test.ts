@@ -7,52 +7,52 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.js';
-import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.js';
-import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.js';
-import { decodeRuleFault } from '../../features/access/rules/rule-faults.js';
-import { decodeSurveyMessage } from '../../features/dashboard/survey-message.js';
-import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.js';
-import { decodeNetworkRecord } from '../../features/docker/network-entry.js';
-import { decodeProjectCopies } from '../../features/docker/placements/project-directory.js';
-import { decodeRouteRecord } from '../../features/gateway/route-record.js';
-import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.js';
-import { JoinForwarder } from '../../features/membership/join-forwarder.js';
-import { formatPolicyText } from '../../features/membership/member-directory.js';
-import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.js';
+import { nameserverGossipCodec } from '../../dns/legacy/gossip-codec.ts';
+import { computeNameEntryKey, type DnsNameEntry } from '../../dns/name-entry.ts';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../dns/name-replicator.ts';
+import { decodeRuleNameNotices } from '../../features/access/names/rule-name-notices.ts';
+import { decodeRuleFault } from '../../features/access/rules/rule-faults.ts';
+import { decodeSurveyMessage } from '../../features/dashboard/survey-message.ts';
+import { parseWeaveCidrVariable } from '../../features/docker/legacy/containers.ts';
+import { decodeNetworkRecord } from '../../features/docker/network-entry.ts';
+import { decodeProjectCopies } from '../../features/docker/placements/project-directory.ts';
+import { decodeRouteRecord } from '../../features/gateway/route-record.ts';
+import { decodePodPortsRecord } from '../../features/kubernetes/network-policy/pod-address-exchange.ts';
+import { parseNetworkAnnotation } from '../../features/kubernetes/second-network/parse-annotation.ts';
+import { JoinForwarder } from '../../features/membership/join-forwarder.ts';
+import { formatPolicyText } from '../../features/membership/member-directory.ts';
+import { decodeMulticastSubscriptions } from '../../features/multicast/group-subscriptions.ts';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamState,
   encodeIpamUnicast,
-} from '../../ipam/peers/message-codec.js';
-import { decodeNetworkSecrets } from '../../lib/api/join/exchange.js';
-import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { WeaveError } from '../../lib/core/errors.js';
-import type { Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.js';
-import { systemRandom } from '../../lib/sys/random.js';
-import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.js';
-import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.js';
+} from '../../ipam/peers/message-codec.ts';
+import { decodeNetworkSecrets } from '../../lib/api/join/exchange.ts';
+import { concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { toDnsLabel } from '../../lib/core/domain-name.ts';
+import { WeaveError } from '../../lib/core/errors.ts';
+import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { systemRandom } from '../../lib/sys/random.ts';
+import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.ts';
 import {
   decodePeerNameMessage,
   encodePeerNameMessage,
-} from '../../mesh/peer/peer-name-conflict-resolver.js';
-import type { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
-import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.js';
-import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.js';
-import { decodeLinkCosts } from '../../mesh/topology/link-costs.js';
-import { decodeRouterInfo } from '../../router/peers/router-info-exchange.js';
-import { decodeContainerSummaries } from '../../workloads/containers/container-directory.js';
-import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.js';
-import { fc } from '../support/fast-check.js';
-import { encodeCompactTopology } from '../support/topology.js';
-import { dhcpRequest } from '../support/traffic/dhcp.js';
-import { projectRoot } from '../support/vectors.js';
+} from '../../mesh/peer/peer-name-conflict-resolver.ts';
+import type { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
+import { decodeCompactTopology } from '../../mesh/topology/compact-topology-codec.ts';
+import { decodeTopology, encodeTopology } from '../../mesh/topology/legacy-topology-codec.ts';
+import { decodeLinkCosts } from '../../mesh/topology/link-costs.ts';
+import { decodeRouterInfo } from '../../router/peers/router-info-exchange.ts';
+import { decodeContainerSummaries } from '../../workloads/containers/container-directory.ts';
+import { DhcpMessageType, parseDhcp } from '../../workloads/vms/dhcp-message.ts';
+import { fc } from '../support/fast-check.ts';
+import { encodeCompactTopology } from '../support/topology.ts';
+import { dhcpRequest } from '../support/traffic/dhcp.ts';
+import { projectRoot } from '../support/vectors.ts';
 
 const HOSTILE = [...' \n\r\t\0\u001b\u009b\u202e\u2800\u00a0$`\'"\\;|&<>(){}*#!'].map(
   (character) => `q${character}q`,

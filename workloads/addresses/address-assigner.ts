@@ -10,16 +10,16 @@
  * an IPv6-only interface, and the allocator tracks the corresponding IPv4 address.
  * Source: spec/weave-net-2/cli.md 3, 4.
  */
-import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { IpamRequestOptions } from '../../ipam/io/ipam-client.js';
-import { cidrToHostRange, parseSubnet, rangeContains } from '../../ipam/space/address-range.js';
-import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
-import { parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
-import { fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { AddressContext, AddressService } from './address-service.js';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.ts';
+import type { IpamRequestOptions } from '../../ipam/io/ipam-client.ts';
+import { cidrToHostRange, parseSubnet, rangeContains } from '../../ipam/space/address-range.ts';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.ts';
+import { parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.ts';
+import { fromNumericIpv4Cidr, toIpv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { AddressContext, AddressService } from './address-service.ts';
 
 const IPV6_NETWORK = /^[0-9a-f.]*:[0-9a-f:.]*\/\d{1,3}$/i;
 

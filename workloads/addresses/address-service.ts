@@ -7,34 +7,34 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { Allocator } from '../../ipam/allocator.js';
+import { Allocator } from '../../ipam/allocator.ts';
 import {
   type AddressInPeerRangeStatus,
   EXPOSED_HOST_OWNER_ID,
   type IpamMembershipView,
   type IpamMeshView,
-} from '../../ipam/allocator-types.js';
-import { IpamClient } from '../../ipam/io/ipam-client.js';
-import { IpamRunner } from '../../ipam/io/ipam-runner.js';
-import { readClocks } from '../../ipam/io/stall-detection.js';
-import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.js';
-import { errorCode, RequestError } from '../../lib/core/errors.js';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.js';
-import type { NetworkMembership } from '../../mesh/members/network-membership.js';
-import type { Mesh } from '../../mesh/mesh.js';
-import type { RegistryContext } from '../registry/registry-runner.js';
+} from '../../ipam/allocator-types.ts';
+import { IpamClient } from '../../ipam/io/ipam-client.ts';
+import { IpamRunner } from '../../ipam/io/ipam-runner.ts';
+import { readClocks } from '../../ipam/io/stall-detection.ts';
+import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.ts';
+import { errorCode, RequestError } from '../../lib/core/errors.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.ts';
+import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import type { RegistryContext } from '../registry/registry-runner.ts';
 import {
   findConfiguredAddresses,
   findExistingAllocations,
   getStoredAddressOwners,
-} from './addresses-in-use.js';
-import { toStoredAllocationRange } from './allocation-range.js';
-import type { ArpAddressProber } from './arp-address-prober.js';
-import type { IpamReportInput } from './ipam-report.js';
-import { IpamFileStore } from './ipam-store.js';
-import type { IpamConfig } from './options.js';
+} from './addresses-in-use.ts';
+import { toStoredAllocationRange } from './allocation-range.ts';
+import type { ArpAddressProber } from './arp-address-prober.ts';
+import type { IpamReportInput } from './ipam-report.ts';
+import { IpamFileStore } from './ipam-store.ts';
+import type { IpamConfig } from './options.ts';
 
 /**
  * How often to check whether unmanaged addresses are still in use. An unmanaged address is one that

@@ -1,17 +1,17 @@
 /** Finds the overlay addresses that are in use on this host, regardless of who configured them. */
-import type { PortSecurity } from '../../host/firewall/port-security.js';
-import type { HostNetwork } from '../../host/host-network.js';
-import { isWeaveBridgePort } from '../../host/linux/interface-names.js';
+import type { PortSecurity } from '../../host/firewall/port-security.ts';
+import type { HostNetwork } from '../../host/host-network.ts';
+import { isWeaveBridgePort } from '../../host/linux/interface-names.ts';
 import {
   EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,
   type IpamSnapshot,
-} from '../../ipam/allocator-types.js';
-import { type Ip, parseCidr, parseIp } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.js';
-import type { LeasedAddress } from '../registry/workload-store.js';
+} from '../../ipam/allocator-types.ts';
+import { type Ip, parseCidr, parseIp } from '../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { MAX_WORKLOAD_ADDRESSES } from '../registry/workload-connector.ts';
+import type { LeasedAddress } from '../registry/workload-store.ts';
 
 export type HostAddressInspector = Pick<HostNetwork, 'bridgeState' | 'attachments'> & {
   readonly portSecurity: Pick<PortSecurity, 'addressesByPort'>;

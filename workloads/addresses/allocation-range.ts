@@ -3,15 +3,15 @@
  * because all hosts need the same range, and existing pods and Docker networks cannot be moved.
  */
 import { isDeepStrictEqual } from 'node:util';
-import type { HostNetwork } from '../../host/host-network.js';
-import type { BaseContext } from '../../lib/api/router-context.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { formatCidr, parseCidr } from '../../lib/core/ip.js';
-import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { RANGE_IGNORED } from '../problems.js';
-import type { StoredIpamRangeState } from '../state.js';
-import type { IpamConfig } from './options.js';
+import type { HostNetwork } from '../../host/host-network.ts';
+import type { BaseContext } from '../../lib/api/router-context.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { formatCidr, parseCidr } from '../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { RANGE_IGNORED } from '../problems.ts';
+import type { StoredIpamRangeState } from '../state.ts';
+import type { IpamConfig } from './options.ts';
 
 type StoredAllocationRange = NonNullable<StoredIpamRangeState['range']>;
 

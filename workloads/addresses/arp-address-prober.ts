@@ -6,13 +6,13 @@
  */
 
 import { setTimeout as delay, setImmediate as nextRound } from 'node:timers/promises';
-import type { HostContext } from '../../host/context.js';
-import { RequestError } from '../../lib/core/errors.js';
-import type { WatchedOperation } from '../../lib/core/health-tracker.js';
-import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../lib/core/mac.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp-probe.js';
+import type { HostContext } from '../../host/context.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { type Cidr, formatCidr, type Ip } from '../../lib/core/ip.ts';
+import { formatMac, type Mac } from '../../lib/core/mac.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { ArpProbeSocket, type ArpReply } from '../../lib/sys/ethernet/arp-probe.ts';
 
 /**
  * The default time to wait for a reply to an ARP probe. A host at the same site replies within one

@@ -5,12 +5,12 @@
  * test/vectors/data/http-api-calls.json.
  */
 
-import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.js';
-import { parseCniAttachmentId } from '../../lib/api/cni-endpoint.js';
-import { ApiPath } from '../../lib/api/http-paths.js';
-import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.js';
+import { ANONYMOUS_OWNER_ID } from '../../ipam/allocator-types.ts';
+import { parseCniAttachmentId } from '../../lib/api/cni-endpoint.ts';
+import { ApiPath } from '../../lib/api/http-paths.ts';
+import { WorkloadEndpoints } from '../../lib/api/workload-endpoints.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.ts';
 import {
   createClientDisconnectSignal,
   createGetRoute,
@@ -19,11 +19,11 @@ import {
   sendChangeText,
   sendJson,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.js';
-import { formatIpv4, parseIpv4 } from '../../lib/core/numeric-ipv4.js';
-import { parseNetwork } from './address-assigner.js';
-import type { AddressService } from './address-service.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../lib/core/ip.ts';
+import { formatIpv4, parseIpv4 } from '../../lib/core/numeric-ipv4.ts';
+import { parseNetwork } from './address-assigner.ts';
+import type { AddressService } from './address-service.ts';
 
 /** The maximum length of an identifier. Container IDs have 64 characters. */
 const MAX_IDENT_CHARS = 256;

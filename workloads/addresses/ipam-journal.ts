@@ -9,15 +9,15 @@
  */
 
 import * as z from 'zod';
-import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
-import { STATE_VERSION } from '../../lib/core/io/durable-file.js';
-import { type JournalEnd, JournalFile, replayJournal } from '../../lib/core/io/journal-file.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.ts';
+import { STATE_VERSION } from '../../lib/core/io/durable-file.ts';
+import { type JournalEnd, JournalFile, replayJournal } from '../../lib/core/io/journal-file.ts';
 import {
   allocationSchema,
   type IpamSnapshotHeader,
   ipamSnapshotHeaderSchema,
   type ParsedAllocation,
-} from './ipam-schema.js';
+} from './ipam-schema.ts';
 
 const headerSchema = z.object({
   schema: z.number(),

@@ -1,12 +1,12 @@
 /** Builds the IPAM section of the report, and the metrics that are read from it. */
-import type { IpamStatus } from '../../ipam/allocator-types.js';
-import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.js';
-import type { IpamStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
-import type { ReportMetrics } from '../../lib/core/metrics.js';
-import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
-import { withFormattedPeer } from '../../lib/core/peer-name.js';
-import { toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
+import type { IpamStatus } from '../../ipam/allocator-types.ts';
+import type { IpamStoreStatus } from '../../ipam/io/ipam-runner.ts';
+import type { IpamStatusReport, RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { ReportMetrics } from '../../lib/core/metrics.ts';
+import { formatIpv4, formatIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { withFormattedPeer } from '../../lib/core/peer-name.ts';
+import { toSortedDictionary } from '../../lib/core/report-json.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
 
 const HELD_REASONS = ['starting', 'checking', 'isolated', 'cloned', 'unverified'];
 

@@ -1,6 +1,6 @@
 /** Schemas of the allocator's stored state. Source: `IpamSnapshot` in ipam/allocator-types.ts. */
 import * as z from 'zod';
-import type { IpamSnapshot } from '../../ipam/allocator-types.js';
+import type { IpamSnapshot } from '../../ipam/allocator-types.ts';
 
 const u32 = z.number().int().min(0).max(0xffff_ffff);
 const peerName = z

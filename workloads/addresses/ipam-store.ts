@@ -12,16 +12,16 @@
 
 import { randomUUID } from 'node:crypto';
 import { existsSync, linkSync, renameSync, rmSync, statSync } from 'node:fs';
-import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.js';
-import type { IpamStore } from '../../ipam/io/ipam-runner.js';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.js';
-import { DurableFile, readStateFile } from '../../lib/core/io/durable-file.js';
-import type { JournalFile } from '../../lib/core/io/journal-file.js';
-import type { Logger } from '../../lib/core/log.js';
-import { appendIpamChange, createIpamJournal, replayIpamJournal } from './ipam-journal.js';
-import { type StoredSnapshot, snapshotSchema } from './ipam-schema.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../ipam/allocator-types.ts';
+import type { IpamStore } from '../../ipam/io/ipam-runner.ts';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.ts';
+import { DurableFile, readStateFile } from '../../lib/core/io/durable-file.ts';
+import type { JournalFile } from '../../lib/core/io/journal-file.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { appendIpamChange, createIpamJournal, replayIpamJournal } from './ipam-journal.ts';
+import { type StoredSnapshot, snapshotSchema } from './ipam-schema.ts';
 
 /** The minimum journal size that triggers a new snapshot. */
 const MIN_LIMIT_BYTES = 256 * 1024;

@@ -3,10 +3,10 @@
  * where it had an equivalent. Source: spec/weave-net-2/ipam.md 2.1, 10.1.
  */
 
-import type { IpamInitMode } from '../../ipam/allocator-types.js';
-import { parseSubnet } from '../../ipam/space/address-range.js';
-import { parseDuration } from '../../lib/core/duration.js';
-import { ConfigError } from '../../lib/core/errors.js';
+import type { IpamInitMode } from '../../ipam/allocator-types.ts';
+import { parseSubnet } from '../../ipam/space/address-range.ts';
+import { parseDuration } from '../../lib/core/duration.ts';
+import { ConfigError } from '../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrsOverlap,
@@ -15,16 +15,16 @@ import {
   isLinkLocal,
   networkOf,
   parseCidr,
-} from '../../lib/core/ip.js';
-import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.js';
-import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.js';
+} from '../../lib/core/ip.ts';
+import { DERIVED_IPV6_PREFIX_BITS, deriveDefaultIpv6Range } from '../../lib/core/ipv6-mapping.ts';
+import { fromNumericIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
 import {
   flagOption,
   optionSchemaFromThrowingParser,
   type ParsedOptions,
   valueOption,
-} from '../../lib/core/option-spec.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.js';
+} from '../../lib/core/option-spec.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
 
 /**
  * The minimum value of `--ipalloc-reclaim-after`. With a shorter timeout, peers that are only

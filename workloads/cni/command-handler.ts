@@ -7,7 +7,7 @@
  */
 
 import { setImmediate } from 'node:timers/promises';
-import { derivePodVethName } from '../../host/linux/interface-names.js';
+import { derivePodVethName } from '../../host/linux/interface-names.ts';
 import {
   CNI_ATTACHMENT_ID_PREFIX,
   CniError,
@@ -17,8 +17,8 @@ import {
   cniNetworkIdPrefix,
   formatCniAttachmentId,
   isThirdPartyIpam,
-} from '../../lib/api/cni-endpoint.js';
-import { errorText } from '../../lib/core/errors.js';
+} from '../../lib/api/cni-endpoint.ts';
+import { errorText } from '../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -30,12 +30,12 @@ import {
   ipFamily,
   isLinkLocal,
   networkOf,
-} from '../../lib/core/ip.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { AddressService } from '../addresses/address-service.js';
-import type { FeatureContext } from '../context.js';
-import type { PlannedRoute } from '../registry/workload-connector.js';
-import { EMPTY_ATTACH_SPEC } from '../registry/workload-registry.js';
+} from '../../lib/core/ip.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { AddressService } from '../addresses/address-service.ts';
+import type { FeatureContext } from '../context.ts';
+import type { PlannedRoute } from '../registry/workload-connector.ts';
+import { EMPTY_ATTACH_SPEC } from '../registry/workload-registry.ts';
 import {
   type CniConfig,
   getBandwidthLimits,
@@ -44,8 +44,8 @@ import {
   parseRequestedIpsAndMac,
   type RequestedPodAddress,
   type RequestedPodIpsAndMac,
-} from './network-config.js';
-import type { PodNetwork } from './pod-network.js';
+} from './network-config.ts';
+import type { PodNetwork } from './pod-network.ts';
 import {
   addRoutes,
   addressesFromPrevResult,
@@ -56,7 +56,7 @@ import {
   formatCniResult,
   parsePrevResult,
   planPodRoutes,
-} from './result.js';
+} from './result.ts';
 
 /**
  * The queue key for tasks that assign a gateway address to the bridge. Tasks with the same key run

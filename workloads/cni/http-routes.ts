@@ -11,8 +11,8 @@ import {
   type CniReply,
   type CniRequest,
   MAX_NETNS_PATH_CHARS,
-} from '../../lib/api/cni-endpoint.js';
-import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.js';
+} from '../../lib/api/cni-endpoint.ts';
+import { createPostRoute, type Route } from '../../lib/core/http/io/route-helpers.ts';
 
 export const createCniApiRoutes = (cni: {
   run(request: CniRequest, signal: AbortSignal): Promise<CniReply>;

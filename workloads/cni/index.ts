@@ -12,23 +12,23 @@ import {
   type CniReply,
   type CniRequest,
   formatCniAttachmentId,
-} from '../../lib/api/cni-endpoint.js';
+} from '../../lib/api/cni-endpoint.ts';
 import {
   createSpoolDirectory,
   hasSpooledRequest,
   listSpooledRequests,
   readSpooledRequest,
   removeSpooledRequest,
-} from '../../lib/api/io/cni-spool.js';
-import { errorFields } from '../../lib/core/errors.js';
-import type { WatchedOperation } from '../../lib/core/health-tracker.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { WorkloadStoreSectionSpec } from '../registry/workload-store.js';
-import { CniCommandHandler, type CniContext } from './command-handler.js';
-import { cniRequestSchema, createCniApiRoutes } from './http-routes.js';
-import { type AttachedPodInterface, PodNetwork } from './pod-network.js';
+} from '../../lib/api/io/cni-spool.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { WorkloadStoreSectionSpec } from '../registry/workload-store.ts';
+import { CniCommandHandler, type CniContext } from './command-handler.ts';
+import { cniRequestSchema, createCniApiRoutes } from './http-routes.ts';
+import { type AttachedPodInterface, PodNetwork } from './pod-network.ts';
 
 /** The errors that are caused by the request itself, so that repeating it cannot help. */
 const PERMANENT_ERRORS: readonly number[] = [

@@ -5,7 +5,7 @@
  * Source: CNI specification 1.1.0 section 1; CNI conventions; spec/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
-import type { BandwidthLimits, RateLimit } from '../../host/linux/limit-bandwidth.js';
+import type { BandwidthLimits, RateLimit } from '../../host/linux/limit-bandwidth.ts';
 import {
   CniError,
   CniErrorCode,
@@ -13,7 +13,7 @@ import {
   DEFAULT_CNI_VERSION,
   isThirdPartyIpam,
   SUPPORTED_CNI_VERSIONS,
-} from '../../lib/api/cni-endpoint.js';
+} from '../../lib/api/cni-endpoint.ts';
 import {
   type Cidr,
   type Ip,
@@ -22,9 +22,9 @@ import {
   parseCidr,
   parseIp,
   parseIpOrNull,
-} from '../../lib/core/ip.js';
-import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import { createValidatorFromParser, parseOrNull } from '../../lib/core/untrusted-text.js';
+} from '../../lib/core/ip.ts';
+import { isMulticastOrBroadcastMac, type Mac, parseMac } from '../../lib/core/mac.ts';
+import { createValidatorFromParser, parseOrNull } from '../../lib/core/untrusted-text.ts';
 
 /** Maximum number of routes in a CNI network configuration. */
 const MAX_ROUTES = 256;

@@ -4,21 +4,21 @@
  */
 
 import { existsSync } from 'node:fs';
-import { deriveIfbName, derivePodVethName } from '../../host/linux/interface-names.js';
-import type { BandwidthLimits } from '../../host/linux/limit-bandwidth.js';
-import type { LinkState } from '../../host/linux/link-state.js';
-import type { NetnsHandle } from '../../host/linux/netns-manager.js';
+import { deriveIfbName, derivePodVethName } from '../../host/linux/interface-names.ts';
+import type { BandwidthLimits } from '../../host/linux/limit-bandwidth.ts';
+import type { LinkState } from '../../host/linux/link-state.ts';
+import type { NetnsHandle } from '../../host/linux/netns-manager.ts';
 import {
   CNI_ATTACHMENT_ID_PREFIX,
   CniError,
   CniErrorCode,
   parseCniAttachmentId,
-} from '../../lib/api/cni-endpoint.js';
-import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import { formatMac } from '../../lib/core/mac.js';
-import type { FeatureContext } from '../context.js';
-import type { WorkloadInterfaceSpec } from '../registry/workload-connector.js';
-import type { CniResultInterface } from './result.js';
+} from '../../lib/api/cni-endpoint.ts';
+import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { formatMac } from '../../lib/core/mac.ts';
+import type { FeatureContext } from '../context.ts';
+import type { WorkloadInterfaceSpec } from '../registry/workload-connector.ts';
+import type { CniResultInterface } from './result.ts';
 
 export type PodInterfaceSpec = Pick<
   WorkloadInterfaceSpec,

@@ -5,8 +5,8 @@
  * Source: CNI specification 0.2.0 to 1.1.0, "Result types"; spec/weave-net-2/kubernetes.md 1.
  */
 import * as z from 'zod';
-import { CniError, CniErrorCode, type CniRequest } from '../../lib/api/cni-endpoint.js';
-import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.js';
+import { CniError, CniErrorCode, type CniRequest } from '../../lib/api/cni-endpoint.ts';
+import { MULTICAST_NETWORK } from '../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   cidrContains,
@@ -19,11 +19,11 @@ import {
   parseIp,
   parseIpOrNull,
   toHostCidr,
-} from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import { IPV6_MIN_MTU } from '../../lib/core/limits.js';
-import type { PlannedRoute } from '../registry/workload-connector.js';
-import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.js';
+} from '../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import { IPV6_MIN_MTU } from '../../lib/core/limits.ts';
+import type { PlannedRoute } from '../registry/workload-connector.ts';
+import { type CniConfig, mergeDnsSettings, type PodRoute } from './network-config.ts';
 
 /** Index of the pod's end of the veth pair in the `interfaces` list of a CNI result. */
 const POD_INTERFACE = 1;

@@ -4,8 +4,8 @@
  * stopped container stays listed until it is removed.
  */
 
-import type { DnsNameEntry } from '../../dns/name-entry.js';
-import type { MeshContext } from '../../host/context.js';
+import type { DnsNameEntry } from '../../dns/name-entry.ts';
+import type { MeshContext } from '../../host/context.ts';
 import {
   ByteReader,
   ByteWriter,
@@ -14,18 +14,18 @@ import {
   equalBytes,
   fromHex,
   toHex,
-} from '../../lib/core/bytes.js';
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+} from '../../lib/core/bytes.ts';
+import type { ComposeReplica } from '../../lib/core/compose-labels.ts';
 import {
   CONTAINER_HEALTH_STATES,
   type ContainerHealth,
   EXTERNAL_ADDRESS_ID,
-} from '../../lib/core/containers.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { formatCidr, ipBytes, ipFromBytes, parseCidr } from '../../lib/core/ip.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.js';
+} from '../../lib/core/containers.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { formatCidr, ipBytes, ipFromBytes, parseCidr } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
 
 /** Maximum number of summaries per record. At their largest, they take 30 KiB of its 32 KiB. */
 const MAX_SUMMARIES_PER_RECORD = 64;

@@ -4,20 +4,20 @@
  * missed events share one code path.
  */
 
-import type { DnsNameTable } from '../../dns/name-table.js';
-import { parseComposeReplica, REPLICATED_LABEL } from '../../lib/core/compose-labels.js';
-import { isContainerId } from '../../lib/core/containers.js';
-import { errorText } from '../../lib/core/errors.js';
-import { RateLimitedLog } from '../../lib/core/log.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import { sh } from '../../lib/core/shell.js';
-import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.js';
-import type { ContainerEvent } from '../registry/container-engine-api.js';
-import type { InspectedContainer } from '../registry/container-inspector.js';
-import type { RegistryContext, WorkloadListener } from '../registry/registry-runner.js';
-import type { WorkloadStore } from '../registry/workload-store.js';
-import type { ContainerDirectory } from './container-directory.js';
+import type { DnsNameTable } from '../../dns/name-table.ts';
+import { parseComposeReplica, REPLICATED_LABEL } from '../../lib/core/compose-labels.ts';
+import { isContainerId } from '../../lib/core/containers.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { RateLimitedLog } from '../../lib/core/log.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { COMPOSE_SERVICE_SPLIT, CONTAINER_LABEL_AMBIGUOUS } from '../problems.ts';
+import type { ContainerEvent } from '../registry/container-engine-api.ts';
+import type { InspectedContainer } from '../registry/container-inspector.ts';
+import type { RegistryContext, WorkloadListener } from '../registry/registry-runner.ts';
+import type { WorkloadStore } from '../registry/workload-store.ts';
+import type { ContainerDirectory } from './container-directory.ts';
 
 /** The time that an engine needs, after a container's stop timeout, to kill it and report that. */
 const KILL_MS = 5_000;

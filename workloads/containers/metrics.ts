@@ -1,8 +1,8 @@
 /** The Prometheus metrics of this host's containers. */
 
-import type { RouterStatusReport } from '../../lib/api/status-report.js';
-import type { ReportMetrics } from '../../lib/core/metrics.js';
-import { listWorkloads, type Workload } from '../../lib/health/list-workloads.js';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import type { ReportMetrics } from '../../lib/core/metrics.ts';
+import { listWorkloads, type Workload } from '../../lib/health/list-workloads.ts';
 
 export function registerContainerMetrics(metrics: ReportMetrics<RouterStatusReport>): void {
   // Container names are not labels, because Docker invents a new one for every `docker run`.

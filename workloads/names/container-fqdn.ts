@@ -5,12 +5,12 @@
  * Source: spec/weave-net-2/weavedns.md 10.2, spec/weave-net-2/docker.md 3.
  */
 
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
-import type { ContainerInfo } from '../../lib/core/containers.js';
-import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
-import { parseOrNull } from '../../lib/core/untrusted-text.js';
-import { replaceAllGoStyle } from './go-regexp.js';
-import type { ContainerNamingRules } from './options.js';
+import type { ComposeReplica } from '../../lib/core/compose-labels.ts';
+import type { ContainerInfo } from '../../lib/core/containers.ts';
+import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.ts';
+import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import { replaceAllGoStyle } from './go-regexp.ts';
+import type { ContainerNamingRules } from './options.ts';
 
 /** The maximum hostname length on Linux (HOST_NAME_MAX). */
 const MAX_CHARS = 64;

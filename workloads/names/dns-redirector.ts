@@ -10,21 +10,21 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
-import type { DnsServer } from '../../dns/io/dns-server.js';
-import type { DnsTransport } from '../../dns/io/query-upstream.js';
-import { listRedirectedAddresses } from '../../host/firewall/dns-redirect-rules.js';
-import { MARKS } from '../../host/firewall/layout.js';
-import type { DnsEndpoint } from '../../host/firewall/ruleset-input.js';
-import { errorFields } from '../../lib/core/errors.js';
-import { type Ip, isIpv6, parseIp } from '../../lib/core/ip.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import { openInetSocket } from '../../lib/sys/inet-socket.js';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.js';
-import { readPortListeners } from '../../lib/sys/netlink/port-listeners.js';
-import type { AddressService } from '../addresses/address-service.js';
-import type { RegistryContext } from '../registry/registry-runner.js';
-import type { DnsConfig } from './options.js';
+import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.ts';
+import type { DnsServer } from '../../dns/io/dns-server.ts';
+import type { DnsTransport } from '../../dns/io/query-upstream.ts';
+import { listRedirectedAddresses } from '../../host/firewall/dns-redirect-rules.ts';
+import { MARKS } from '../../host/firewall/layout.ts';
+import type { DnsEndpoint } from '../../host/firewall/ruleset-input.ts';
+import { errorFields } from '../../lib/core/errors.ts';
+import { type Ip, isIpv6, parseIp } from '../../lib/core/ip.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import { openInetSocket } from '../../lib/sys/inet-socket.ts';
+import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
+import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
+import type { AddressService } from '../addresses/address-service.ts';
+import type { RegistryContext } from '../registry/registry-runner.ts';
+import type { DnsConfig } from './options.ts';
 
 /** The kernel does not announce new sockets, so they are polled. */
 const CHECK_INTERVAL_MS = 2000;

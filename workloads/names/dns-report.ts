@@ -1,18 +1,18 @@
 /** Builds the DNS section of the report, and the metrics that are read from it. */
 
 import { Histogram } from 'prom-client';
-import type { DnsServerStatus } from '../../dns/io/dns-server.js';
+import type { DnsServerStatus } from '../../dns/io/dns-server.ts';
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
   isLiveNameEntry,
-} from '../../dns/name-entry.js';
-import type { DnsStatusReport, RouterStatusReport } from '../../lib/api/status-report.js';
-import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.js';
-import type { ReportMetrics } from '../../lib/core/metrics.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import { toSortedDictionary } from '../../lib/core/report-json.js';
-import { escapeUnprintable } from '../../lib/core/untrusted-text.js';
+} from '../../dns/name-entry.ts';
+import type { DnsStatusReport, RouterStatusReport } from '../../lib/api/status-report.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
+import type { ReportMetrics } from '../../lib/core/metrics.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import { toSortedDictionary } from '../../lib/core/report-json.ts';
+import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
 
 /** A series that makes the query counter exist before the first query. */
 const NO_QUERIES = { type: 'A', rcode: 'NOERROR', count: 0 };

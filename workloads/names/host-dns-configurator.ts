@@ -4,21 +4,21 @@
  */
 
 import { statSync } from 'node:fs';
-import { errorCode } from '../../lib/core/errors.js';
+import { errorCode } from '../../lib/core/errors.ts';
 import {
   formatHostsLine,
   HOSTS_FILE,
   replaceManagedHostsLines,
-} from '../../lib/core/etc-hosts/host-entries.js';
-import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.js';
-import { editFile } from '../../lib/core/io/edit-file.js';
-import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.js';
-import { cidrContains, formatCidr, networkOf, parseIp } from '../../lib/core/ip.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { HostDnsNameEntry } from './dns-report.js';
-import type { HostDnsNameRegistrar } from './host-name-registrar.js';
-import type { NameContext, NameServer } from './name-server.js';
-import { SplitDns, systemdResolved } from './split-dns.js';
+} from '../../lib/core/etc-hosts/host-entries.ts';
+import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { editFile } from '../../lib/core/io/edit-file.ts';
+import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.ts';
+import { cidrContains, formatCidr, networkOf, parseIp } from '../../lib/core/ip.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { HostDnsNameEntry } from './dns-report.ts';
+import type { HostDnsNameRegistrar } from './host-name-registrar.ts';
+import type { NameContext, NameServer } from './name-server.ts';
+import { SplitDns, systemdResolved } from './split-dns.ts';
 
 /** How often to look whether another program has rewritten /etc/hosts. */
 const HOSTS_FILE_CHECK_MS = 10_000;

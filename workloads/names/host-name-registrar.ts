@@ -6,20 +6,20 @@
  * In a network with a password, the nickname is the certified host name, which is already unique.
  */
 
-import { isHostAddressEntry } from '../../dns/host-name-guard.js';
-import type { DnsNameEntry } from '../../dns/name-entry.js';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { parseAddressRecord } from '../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.js';
+import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
+import type { DnsNameEntry } from '../../dns/name-entry.ts';
+import type { DnsNameRegistry } from '../../dns/name-registry.ts';
+import { parseAddressRecord } from '../../dns/record-data.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.ts';
 import {
   canonicalizeDomainName,
   isValidHostnameLabel,
   nameSuffixOf,
   toDnsLabel,
-} from '../../lib/core/domain-name.js';
-import type { Logger } from '../../lib/core/log.js';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.js';
-import type { HostDnsNameEntry } from './dns-report.js';
+} from '../../lib/core/domain-name.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { HostDnsNameEntry } from './dns-report.ts';
 
 export interface HostDnsNameRegistrarDeps {
   readonly names: DnsNameRegistry;

@@ -7,27 +7,27 @@ import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
   MAX_CONTAINER_ID_CHARS,
-} from '../../dns/name-entry.js';
-import type { DnsEntryFilter } from '../../dns/name-registry.js';
+} from '../../dns/name-entry.ts';
+import type { DnsEntryFilter } from '../../dns/name-registry.ts';
 import {
   type DnsRecordData,
   parseAddressRecord,
   parseDnsRecordData,
-} from '../../dns/record-data.js';
-import { ApiPath } from '../../lib/api/http-paths.js';
-import { assertAssignableAddress } from '../../lib/core/cidr-validation.js';
-import { parseHostName } from '../../lib/core/domain-name.js';
-import { DecodeError, RequestError } from '../../lib/core/errors.js';
-import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.js';
+} from '../../dns/record-data.ts';
+import { ApiPath } from '../../lib/api/http-paths.ts';
+import { assertAssignableAddress } from '../../lib/core/cidr-validation.ts';
+import { parseHostName } from '../../lib/core/domain-name.ts';
+import { DecodeError, RequestError } from '../../lib/core/errors.ts';
+import type { HttpRequest, HttpResponse } from '../../lib/core/http/io/http-routes.ts';
 import {
   getParameterValues,
   parseBooleanParameter,
   type Route,
   sendChangeText,
   sendText,
-} from '../../lib/core/http/io/route-helpers.js';
-import { parseIp, toHostCidr } from '../../lib/core/ip.js';
-import type { NameService } from './name-service.js';
+} from '../../lib/core/http/io/route-helpers.ts';
+import { parseIp, toHostCidr } from '../../lib/core/ip.ts';
+import type { NameService } from './name-service.ts';
 
 interface NamePathParams {
   readonly container?: string;

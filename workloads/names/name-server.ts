@@ -3,14 +3,14 @@
  * local programs can reach it.
  */
 
-import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.js';
-import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.js';
-import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.js';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { toReverseLookupName } from '../../dns/record-data.js';
-import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.js';
-import { RequestError } from '../../lib/core/errors.js';
-import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
+import { listHostInterfaceAddresses } from '../../dns/io/client-allowlist.ts';
+import { type DnsQueryClient, DnsServer } from '../../dns/io/dns-server.ts';
+import { LocalDnsZone, type ReplicaSelector } from '../../dns/local-zone.ts';
+import type { DnsNameRegistry } from '../../dns/name-registry.ts';
+import { toReverseLookupName } from '../../dns/record-data.ts';
+import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.ts';
 import {
   type Cidr,
   cidrCovers,
@@ -20,19 +20,19 @@ import {
   joinHostPort,
   parseCidr,
   parseIp,
-} from '../../lib/core/ip.js';
-import { isLoopback } from '../../lib/core/listen-address.js';
-import type { AddressService } from '../addresses/address-service.js';
+} from '../../lib/core/ip.ts';
+import { isLoopback } from '../../lib/core/listen-address.ts';
+import type { AddressService } from '../addresses/address-service.ts';
 import {
   type ContainerDirectory,
   preferring,
   selectReplicas,
-} from '../containers/container-directory.js';
-import type { LocalContainerTracker } from '../containers/local-container-tracker.js';
-import type { RegistryContext } from '../registry/registry-runner.js';
-import { DnsRedirector } from './dns-redirector.js';
-import { createQueryDurationHistogram, type DnsReportInput } from './dns-report.js';
-import type { DnsConfig } from './options.js';
+} from '../containers/container-directory.ts';
+import type { LocalContainerTracker } from '../containers/local-container-tracker.ts';
+import type { RegistryContext } from '../registry/registry-runner.ts';
+import { DnsRedirector } from './dns-redirector.ts';
+import { createQueryDurationHistogram, type DnsReportInput } from './dns-report.ts';
+import type { DnsConfig } from './options.ts';
 
 /** The context of the name service's components, which exist only if DNS is enabled. */
 export interface NameContext extends RegistryContext {

@@ -8,40 +8,40 @@
  *                         └──> host-dns-configurator.ts ──> /etc/hosts, systemd-resolved
  */
 
-import { HostNameGuard } from '../../dns/host-name-guard.js';
-import { registerDnsReplication } from '../../dns/legacy/nameserver-gossip-channel.js';
-import type { DnsNameEntry } from '../../dns/name-entry.js';
-import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
-import type { DnsNameTable } from '../../dns/name-table.js';
-import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.js';
-import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limit-rules.js';
-import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.js';
-import type { ComposeReplica } from '../../lib/core/compose-labels.js';
+import { HostNameGuard } from '../../dns/host-name-guard.ts';
+import { registerDnsReplication } from '../../dns/legacy/nameserver-gossip-channel.ts';
+import type { DnsNameEntry } from '../../dns/name-entry.ts';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.ts';
+import type { DnsNameTable } from '../../dns/name-table.ts';
+import { type DnsRecordData, parseAddressRecord } from '../../dns/record-data.ts';
+import { listThrottledDnsClients } from '../../host/firewall/dns-rate-limit-rules.ts';
+import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.ts';
+import { EXPOSED_HOST_OWNER_ID } from '../../ipam/allocator-types.ts';
+import type { ComposeReplica } from '../../lib/core/compose-labels.ts';
 import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
   isContainerId,
-} from '../../lib/core/containers.js';
-import { isSingleLabel } from '../../lib/core/domain-name.js';
-import { errorText, RequestError } from '../../lib/core/errors.js';
-import { cidrContains, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.js';
-import { RateLimitedLog } from '../../lib/core/log.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { inspectContainer } from '../registry/container-inspector.js';
-import type { RegistryContext } from '../registry/registry-runner.js';
-import type { StoredDnsName } from '../registry/workload-store.js';
-import type { DnsReportInput, HostDnsNameEntry } from './dns-report.js';
-import { HostDnsConfigurator } from './host-dns-configurator.js';
-import { HostDnsNameRegistrar } from './host-name-registrar.js';
-import { type NameContext, NameServer } from './name-server.js';
-import type { DnsConfig } from './options.js';
-import { explainDnsProblems } from './problems.js';
-import { VmDnsNameRegistrar } from './vm-name-registrar.js';
+} from '../../lib/core/containers.ts';
+import { isSingleLabel } from '../../lib/core/domain-name.ts';
+import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { cidrContains, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.ts';
+import { RateLimitedLog } from '../../lib/core/log.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { inspectContainer } from '../registry/container-inspector.ts';
+import type { RegistryContext } from '../registry/registry-runner.ts';
+import type { StoredDnsName } from '../registry/workload-store.ts';
+import type { DnsReportInput, HostDnsNameEntry } from './dns-report.ts';
+import { HostDnsConfigurator } from './host-dns-configurator.ts';
+import { HostDnsNameRegistrar } from './host-name-registrar.ts';
+import { type NameContext, NameServer } from './name-server.ts';
+import type { DnsConfig } from './options.ts';
+import { explainDnsProblems } from './problems.ts';
+import { VmDnsNameRegistrar } from './vm-name-registrar.ts';
 import {
   type PreviousContainerNames,
   WorkloadDnsNameRegistrar,
-} from './workload-name-registrar.js';
+} from './workload-name-registrar.ts';
 
 /**
  * How long to wait for other hosts to connect before registering this host's DNS name. The router

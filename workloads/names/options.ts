@@ -2,10 +2,10 @@
  * Parses the DNS options and builds the name service's configuration.
  * Source: spec/weave-net-2/cli.md 6, spec/weave-net-2/docker.md 3.
  */
-import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.js';
-import { parseDuration } from '../../lib/core/duration.js';
-import { formatCidr, parseIpOrNull } from '../../lib/core/ip.js';
-import { parseListenAddress } from '../../lib/core/listen-address.js';
+import { canonicalizeDomainName, parseHostName } from '../../lib/core/domain-name.ts';
+import { parseDuration } from '../../lib/core/duration.ts';
+import { formatCidr, parseIpOrNull } from '../../lib/core/ip.ts';
+import { parseListenAddress } from '../../lib/core/listen-address.ts';
 import {
   absolutePathSchema,
   anyStringSchema,
@@ -16,9 +16,9 @@ import {
   type ParsedOptions,
   parseSourceNetwork,
   valueOption,
-} from '../../lib/core/option-spec.js';
-import { IDENTITY, validateGoRegexp } from './go-regexp.js';
-import { isPublicSuffix } from './public-suffixes.js';
+} from '../../lib/core/option-spec.ts';
+import { IDENTITY, validateGoRegexp } from './go-regexp.ts';
+import { isPublicSuffix } from './public-suffixes.ts';
 
 /**
  * The upper limit for `--dns-ttl`. A TTL above one day would be too long, because workload

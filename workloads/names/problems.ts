@@ -1,11 +1,11 @@
 /** The kinds of problems of the name service, and how they follow from its state. */
 
-import type { DnsServerStatus } from '../../dns/io/dns-server.js';
-import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import { canonicalizeDomainName, isWithinDomain } from '../../lib/core/domain-name.js';
-import { formatPeerName } from '../../lib/core/peer-name.js';
-import { defineWarning, type Problem } from '../../lib/core/problem.js';
-import { joinLabels } from '../../lib/core/untrusted-text.js';
+import type { DnsServerStatus } from '../../dns/io/dns-server.ts';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.ts';
+import { canonicalizeDomainName, isWithinDomain } from '../../lib/core/domain-name.ts';
+import { formatPeerName } from '../../lib/core/peer-name.ts';
+import { defineWarning, type Problem } from '../../lib/core/problem.ts';
+import { joinLabels } from '../../lib/core/untrusted-text.ts';
 
 /** Maximum number of names or addresses in one warning. */
 const MAX_LISTED = 3;

@@ -11,12 +11,12 @@ import { execFile } from 'node:child_process';
 import { NODATA, NOTFOUND, Resolver } from 'node:dns/promises';
 import { readlinkSync, statSync } from 'node:fs';
 import { promisify } from 'node:util';
-import type { Env } from '../../lib/core/env.js';
-import { errorText } from '../../lib/core/errors.js';
-import { parseEndpoint } from '../../lib/core/ip.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { DOMAIN_CONFLICT } from './problems.js';
+import type { Env } from '../../lib/core/env.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { parseEndpoint } from '../../lib/core/ip.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { DOMAIN_CONFLICT } from './problems.ts';
 
 /**
  * A symbolic link that exists while systemd-resolved is running. Its target changes whenever the

@@ -1,12 +1,12 @@
 /** Registers each VM's self-reported hostname in the overlay's DNS domain. */
 
-import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.js';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import { parseAddressRecord } from '../../dns/record-data.js';
-import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
-import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../lib/core/domain-name.js';
-import type { Ip } from '../../lib/core/ip.js';
-import { chooseUniqueDnsName, isReservedForHost } from './host-name-registrar.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.ts';
+import type { DnsNameRegistry } from '../../dns/name-registry.ts';
+import { parseAddressRecord } from '../../dns/record-data.ts';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.ts';
+import { canonicalizeDomainName, nameSuffixOf, toDnsLabel } from '../../lib/core/domain-name.ts';
+import type { Ip } from '../../lib/core/ip.ts';
+import { chooseUniqueDnsName, isReservedForHost } from './host-name-registrar.ts';
 
 /**
  * The maximum length of a VM's hostname before a hyphen and its MAC address are appended. The

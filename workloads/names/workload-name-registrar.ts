@@ -5,23 +5,23 @@
  * Source: spec/weave-net-2/weavedns.md 10.2, 10.3.
  */
 
-import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.js';
-import { parseAddressRecord } from '../../dns/record-data.js';
-import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.js';
-import { type ContainerInfo, isContainerId } from '../../lib/core/containers.js';
-import { canonicalizeDomainName, isSingleLabel } from '../../lib/core/domain-name.js';
-import { errorText } from '../../lib/core/errors.js';
-import { stripPrefixLength } from '../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.js';
-import type { Logger } from '../../lib/core/log.js';
-import type { WorkloadRegistry } from '../registry/workload-registry.js';
+import type { DnsEntryFilter, DnsNameRegistry } from '../../dns/name-registry.ts';
+import { parseAddressRecord } from '../../dns/record-data.ts';
+import { type ComposeReplica, parseComposeReplica } from '../../lib/core/compose-labels.ts';
+import { type ContainerInfo, isContainerId } from '../../lib/core/containers.ts';
+import { canonicalizeDomainName, isSingleLabel } from '../../lib/core/domain-name.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { stripPrefixLength } from '../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
+import type { Logger } from '../../lib/core/log.ts';
+import type { WorkloadRegistry } from '../registry/workload-registry.ts';
 import {
   deriveContainerFqdn,
   deriveGlobalFqdns,
   qualifyInProject,
   usesQualifiedHostname,
-} from './container-fqdn.js';
-import type { ContainerNamingRules } from './options.js';
+} from './container-fqdn.ts';
+import type { ContainerNamingRules } from './options.ts';
 
 /** A container's names before it was renamed. */
 export interface PreviousContainerNames {

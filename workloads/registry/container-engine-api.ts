@@ -4,8 +4,8 @@
  */
 
 import { type ClientRequest, type IncomingMessage, request } from 'node:http';
-import { errorText, WeaveError } from '../../lib/core/errors.js';
-import { parseJsonOrNull } from '../../lib/core/untrusted-text.js';
+import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { parseJsonOrNull } from '../../lib/core/untrusted-text.ts';
 
 const TIMEOUT_MS = 5000;
 /**

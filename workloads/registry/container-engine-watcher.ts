@@ -4,18 +4,18 @@
  * Source: spec/weave-net-2/docker.md, spec/weave-net-2/ipam.md 13.
  */
 import { existsSync } from 'node:fs';
-import { nextBackoffMs } from '../../lib/core/backoff.js';
-import type { ContainerState } from '../../lib/core/containers.js';
-import { errorText } from '../../lib/core/errors.js';
-import type { Logger } from '../../lib/core/log.js';
+import { nextBackoffMs } from '../../lib/core/backoff.ts';
+import type { ContainerState } from '../../lib/core/containers.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import type { Logger } from '../../lib/core/log.ts';
 import {
   type ContainerEvent,
   getContainerEngineJson,
   sendContainerEngineRequest,
   watchContainerEvents,
-} from './container-engine-api.js';
-import { containerList } from './container-inspector.js';
-import { isContainerEngineReady } from './engine-availability.js';
+} from './container-engine-api.ts';
+import { containerList } from './container-inspector.ts';
+import { isContainerEngineReady } from './engine-availability.ts';
 
 /** The backoff between attempts to connect to an engine. */
 const RETRY_BACKOFF = { firstMs: 1000, maxMs: 20_000, factor: 1.5 };

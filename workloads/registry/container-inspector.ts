@@ -10,11 +10,11 @@ import type {
   ContainerInfo,
   RunningContainer,
   SidecarContainer,
-} from '../../lib/core/containers.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { toSafeWord } from '../../lib/core/untrusted-text.js';
-import { getContainerEngineJson } from './container-engine-api.js';
-import { isContainerEngineAvailable } from './engine-availability.js';
+} from '../../lib/core/containers.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { getContainerEngineJson } from './container-engine-api.ts';
+import { isContainerEngineAvailable } from './engine-availability.ts';
 
 const DEFAULT_STOP_TIMEOUT_SECONDS = 10;
 

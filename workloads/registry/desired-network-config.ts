@@ -3,9 +3,9 @@
  * current state. reconciler.ts applies the result when the workload is attached, and whenever the
  * entry or the host's state changes.
  */
-import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.js';
-import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../lib/core/ip.js';
-import type { GatewayRoute, StoredWorkload } from './workload-registry.js';
+import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.ts';
+import { type Cidr, cidrContains, type Ip, ipFamily, parseCidr } from '../../lib/core/ip.ts';
+import type { GatewayRoute, StoredWorkload } from './workload-registry.ts';
 
 export interface HostGatewayState {
   /**

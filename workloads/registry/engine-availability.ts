@@ -8,7 +8,7 @@
 import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, realpathSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { readTextOrNull } from '../../lib/core/io/tolerant-read.js';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 
 const DOCKER_UNIT = 'docker.service';
 const DOCKER_PROCESS = /^dockerd/;

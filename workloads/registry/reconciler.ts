@@ -6,17 +6,17 @@
  *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.js';
-import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.js';
-import type { AttachedWorkload } from '../../host/linux/link-state.js';
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { isContainerId } from '../../lib/core/containers.js';
-import { errorCode, errorText } from '../../lib/core/errors.js';
+import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.ts';
+import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.ts';
+import type { AttachedWorkload } from '../../host/linux/link-state.ts';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
+import { isContainerId } from '../../lib/core/containers.ts';
+import { errorCode, errorText } from '../../lib/core/errors.ts';
 import {
   findWritableHostRoot,
   type ResolvConfSettings,
   writeNetnsResolvConf,
-} from '../../lib/core/io/netns-resolv-conf.js';
+} from '../../lib/core/io/netns-resolv-conf.ts';
 import {
   type Cidr,
   cidrContains,
@@ -24,22 +24,22 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-} from '../../lib/core/ip.js';
-import { fixByCommand, type Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import { sh } from '../../lib/core/shell.js';
-import { NO_HOST_ADDRESS } from '../problems.js';
+} from '../../lib/core/ip.ts';
+import { fixByCommand, type Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { NO_HOST_ADDRESS } from '../problems.ts';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
   type HostGatewayState,
   type WorkloadNetworkConfig,
-} from './desired-network-config.js';
-import type { RegistryContext } from './registry-runner.js';
-import { MULTICAST_ROUTE } from './workload-connector.js';
-import { openTargetNetns } from './workload-interface-manager.js';
-import type { StoredWorkload } from './workload-registry.js';
+} from './desired-network-config.ts';
+import type { RegistryContext } from './registry-runner.ts';
+import { MULTICAST_ROUTE } from './workload-connector.ts';
+import { openTargetNetns } from './workload-interface-manager.ts';
+import type { StoredWorkload } from './workload-registry.ts';
 
 type ReconcilerContext = RegistryContext & Pick<HostGatewayState, 'resolverForGateway'>;
 

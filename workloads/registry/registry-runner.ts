@@ -8,46 +8,46 @@
  */
 
 import { readdirSync } from 'node:fs';
-import type { DnsNameRegistry } from '../../dns/name-registry.js';
-import type { MeshContext } from '../../host/context.js';
-import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.js';
-import type { IpamClient } from '../../ipam/io/ipam-client.js';
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
+import type { DnsNameRegistry } from '../../dns/name-registry.ts';
+import type { MeshContext } from '../../host/context.ts';
+import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.ts';
+import type { IpamClient } from '../../ipam/io/ipam-client.ts';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
 import {
   type ContainerState,
   isContainerId,
   SHORT_CONTAINER_ID_LENGTH,
-} from '../../lib/core/containers.js';
+} from '../../lib/core/containers.ts';
 import {
   errorCode,
   errorFields,
   errorText,
   RequestError,
   WeaveError,
-} from '../../lib/core/errors.js';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { Scope } from '../../lib/core/scope.js';
-import { sh } from '../../lib/core/shell.js';
-import type { WorkloadsConfig } from '../options.js';
-import { WORKLOAD_SETTINGS_LOST } from '../problems.js';
-import type { WorkloadsState } from '../state.js';
-import type { ContainerEvent } from './container-engine-api.js';
-import { ContainerEngineWatcher } from './container-engine-watcher.js';
-import type { WorkloadConnector } from './workload-connector.js';
+} from '../../lib/core/errors.ts';
+import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { Scope } from '../../lib/core/scope.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { WorkloadsConfig } from '../options.ts';
+import { WORKLOAD_SETTINGS_LOST } from '../problems.ts';
+import type { WorkloadsState } from '../state.ts';
+import type { ContainerEvent } from './container-engine-api.ts';
+import { ContainerEngineWatcher } from './container-engine-watcher.ts';
+import type { WorkloadConnector } from './workload-connector.ts';
 import {
   targetNetnsExists,
   type WorkloadIdentity,
   type WorkloadInterfaceManager,
-} from './workload-interface-manager.js';
+} from './workload-interface-manager.ts';
 import {
   type AttachSpec,
   type GatewayRoute,
   type StoredWorkload,
   WorkloadRegistry,
   type WorkloadRegistryAction,
-} from './workload-registry.js';
-import type { WorkloadStore } from './workload-store.js';
+} from './workload-registry.ts';
+import type { WorkloadStore } from './workload-store.ts';
 
 /**
  * The interval between checks of whether each workload is still running. Polling is needed because

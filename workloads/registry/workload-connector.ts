@@ -10,34 +10,34 @@
  */
 
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.js';
-import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge/sysctls.js';
+import { isDetachedWorkloadPort } from '../../host/bridge/bridge-plan.ts';
+import { buildBridgePortSysctls, buildNeighbourSysctls } from '../../host/bridge/sysctls.ts';
 import {
   buildMulticastSourceFilter,
   getMulticastFilterChainName,
-} from '../../host/firewall/multicast-source-filter.js';
-import type { PortSecurity } from '../../host/firewall/port-security.js';
-import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.js';
-import type { HostDeps } from '../../host/linux/host-deps.js';
+} from '../../host/firewall/multicast-source-filter.ts';
+import type { PortSecurity } from '../../host/firewall/port-security.ts';
+import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.ts';
+import type { HostDeps } from '../../host/linux/host-deps.ts';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_GROUP,
-} from '../../host/linux/interface-names.js';
-import type { LinkState } from '../../host/linux/link-state.js';
-import type { NetnsHandle } from '../../host/linux/netns-manager.js';
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.js';
-import { NFT_TABLE } from '../../lib/api/host-resource-names.js';
+} from '../../host/linux/interface-names.ts';
+import type { LinkState } from '../../host/linux/link-state.ts';
+import type { NetnsHandle } from '../../host/linux/netns-manager.ts';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
+import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import {
   cidrListIncludesAddress,
   cidrListIncludesCidr,
   MULTICAST_NETWORK,
-} from '../../lib/core/cidr-validation.js';
-import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../lib/core/ip.js';
-import { type Mac, parseMac } from '../../lib/core/mac.js';
-import { SerialQueue } from '../../lib/core/promises.js';
-import type { GatewayRoute } from './workload-registry.js';
+} from '../../lib/core/cidr-validation.ts';
+import { errorCode, errorText, RequestError, WeaveError } from '../../lib/core/errors.ts';
+import { type Cidr, formatCidr, type Ip, ipFamily, parseCidr, parseIp } from '../../lib/core/ip.ts';
+import { type Mac, parseMac } from '../../lib/core/mac.ts';
+import { SerialQueue } from '../../lib/core/promises.ts';
+import type { GatewayRoute } from './workload-registry.ts';
 
 /**
  * Maximum number of addresses per workload. Each one may add a firewall rule in the workload's

@@ -4,17 +4,17 @@
  * spec/weave-net-2/host-network.md 4.
  */
 
-import type { HostDeps } from '../../host/linux/host-deps.js';
+import type { HostDeps } from '../../host/linux/host-deps.ts';
 import {
   deriveWorkloadVethName,
   WORKLOAD_INTERFACE_NAME,
-} from '../../host/linux/interface-names.js';
-import type { NetnsHandle, NetnsManager } from '../../host/linux/netns-manager.js';
-import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.js';
-import { isResourceExhaustion, RequestError } from '../../lib/core/errors.js';
-import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.js';
-import { type Cidr, formatCidr } from '../../lib/core/ip.js';
-import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.js';
+} from '../../host/linux/interface-names.ts';
+import type { NetnsHandle, NetnsManager } from '../../host/linux/netns-manager.ts';
+import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
+import { isResourceExhaustion, RequestError } from '../../lib/core/errors.ts';
+import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.ts';
+import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.ts';
 
 export const EXPECTED_TARGET =
   'expected the name or path of a network namespace, a process id or a container id';

@@ -12,12 +12,12 @@
  */
 
 import * as z from 'zod';
-import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.js';
-import { type ContainerState, isContainerId } from '../../lib/core/containers.js';
-import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.js';
-import type { Problem } from '../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../lib/core/problems.js';
-import type { ContainerEvent } from './container-engine-api.js';
+import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.ts';
+import { type ContainerState, isContainerId } from '../../lib/core/containers.ts';
+import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../lib/core/problems.ts';
+import type { ContainerEvent } from './container-engine-api.ts';
 
 const strings = z.array(z.string()).readonly();
 

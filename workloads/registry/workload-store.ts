@@ -5,15 +5,15 @@
  */
 
 import * as z from 'zod';
-import { DNS_RECORD_TYPES } from '../../dns/record-data.js';
-import { StateFileName } from '../../lib/api/host-resource-names.js';
-import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/containers.js';
-import type { Env } from '../../lib/core/env.js';
-import { createBackupHardLink } from '../../lib/core/io/backup-file.js';
-import { DebouncedSaver } from '../../lib/core/io/debounced-saver.js';
-import { JournalledFile } from '../../lib/core/io/journalled-file.js';
-import type { PeerName } from '../../lib/core/peer-name.js';
-import { storedWorkloadSchema } from './workload-registry.js';
+import { DNS_RECORD_TYPES } from '../../dns/record-data.ts';
+import { StateFileName } from '../../lib/api/host-resource-names.ts';
+import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/containers.ts';
+import type { Env } from '../../lib/core/env.ts';
+import { createBackupHardLink } from '../../lib/core/io/backup-file.ts';
+import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { JournalledFile } from '../../lib/core/io/journalled-file.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { storedWorkloadSchema } from './workload-registry.ts';
 
 /** The information about a VM that is saved to disk. */
 const vm = z.object({

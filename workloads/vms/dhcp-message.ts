@@ -4,13 +4,13 @@
  * Source: RFC 791, 951, 2131, 2132, 4702.
  */
 
-import { foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.js';
-import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.js';
-import { DecodeError } from '../../lib/core/errors.js';
-import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.js';
-import { toSafeNickname } from '../../lib/core/untrusted-text.js';
+import { foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.ts';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
+import { DecodeError } from '../../lib/core/errors.ts';
+import { type Ip, ipBytes, ipFromBytes, networkOf } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { BROADCAST_MAC, type Mac } from '../../lib/core/mac.ts';
+import { toSafeNickname } from '../../lib/core/untrusted-text.ts';
 
 /** The DHCP message types (option 53). */
 export const DhcpMessageType = {

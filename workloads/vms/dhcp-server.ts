@@ -13,9 +13,9 @@
  * This is a sans-IO state machine (docs/development/state-machines.md), driven by dhcp-service.ts.
  * Source: RFC 2131 section 4.3.
  */
-import type { Ip } from '../../lib/core/ip.js';
-import type { Mac } from '../../lib/core/mac.js';
-import { type DhcpMessage, DhcpMessageType } from './dhcp-message.js';
+import type { Ip } from '../../lib/core/ip.ts';
+import type { Mac } from '../../lib/core/mac.ts';
+import { type DhcpMessage, DhcpMessageType } from './dhcp-message.ts';
 
 /** The host state that the DHCP server can query at any time. */
 export interface DhcpServerHostState {

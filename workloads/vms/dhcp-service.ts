@@ -11,20 +11,20 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
-import { toDnsLabel } from '../../lib/core/domain-name.js';
-import { errorText } from '../../lib/core/errors.js';
-import { FairQueue } from '../../lib/core/io/fair-queue.js';
-import { cidrContains, type Ip, parseCidr } from '../../lib/core/ip.js';
-import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.js';
-import { BROADCAST_MAC, type Mac, parseMac } from '../../lib/core/mac.js';
-import { fixByRunning, formatProblem, type Problem } from '../../lib/core/problem.js';
-import { randomIntBelow } from '../../lib/core/random.js';
-import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.js';
-import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.js';
-import type { WorkloadRules } from '../names/name-service.js';
-import type { WorkloadNetworkConfig } from '../registry/desired-network-config.js';
-import type { WorkloadReconciler } from '../registry/reconciler.js';
+import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.ts';
+import { toDnsLabel } from '../../lib/core/domain-name.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { FairQueue } from '../../lib/core/io/fair-queue.ts';
+import { cidrContains, type Ip, parseCidr } from '../../lib/core/ip.ts';
+import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
+import { BROADCAST_MAC, type Mac, parseMac } from '../../lib/core/mac.ts';
+import { fixByRunning, formatProblem, type Problem } from '../../lib/core/problem.ts';
+import { randomIntBelow } from '../../lib/core/random.ts';
+import { DhcpSocket } from '../../lib/sys/ethernet/dhcp-socket.ts';
+import { injectIngressFrame } from '../../lib/sys/ethernet/inject-packet.ts';
+import type { WorkloadRules } from '../names/name-service.ts';
+import type { WorkloadNetworkConfig } from '../registry/desired-network-config.ts';
+import type { WorkloadReconciler } from '../registry/reconciler.ts';
 import {
   buildDhcpPortProbe,
   buildDhcpReply,
@@ -34,12 +34,12 @@ import {
   DhcpMessageType,
   parseDhcp,
   readFrameMacs,
-} from './dhcp-message.js';
-import { type DhcpAction, DhcpServer } from './dhcp-server.js';
-import { PortFrameReader } from './port-frame-reader.js';
-import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.js';
-import { vmIdForMac } from './vm-registry.js';
-import { includesAddress, type VmContext, type VmService } from './vm-service.js';
+} from './dhcp-message.ts';
+import { type DhcpAction, DhcpServer } from './dhcp-server.ts';
+import { PortFrameReader } from './port-frame-reader.ts';
+import { DHCP_UNAVAILABLE, OTHER_DHCP_SERVER, VM_LEASE_OUTDATED } from './problems.ts';
+import { vmIdForMac } from './vm-registry.ts';
+import { includesAddress, type VmContext, type VmService } from './vm-service.ts';
 
 interface DhcpContext extends VmContext {
   readonly vms: VmService;

@@ -1,15 +1,15 @@
 /** Watches the bridge ports that Weave Net did not create, which lead to VMs or to a LAN. */
 
-import { Frame, parseFrame } from '../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-errors.js';
-import type { HostContext } from '../../host/context.js';
-import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.js';
-import { isVmBridgePort } from '../../host/linux/interface-names.js';
-import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.js';
-import { ByteWriter } from '../../lib/core/bytes.js';
-import { parseMac } from '../../lib/core/mac.js';
-import { sendFrame } from '../../lib/sys/ethernet/packet-socket.js';
-import { PortFrameReader } from './port-frame-reader.js';
+import { Frame, parseFrame } from '../../fastdp/packet/frame.ts';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../fastdp/packet/icmp-errors.ts';
+import type { HostContext } from '../../host/context.ts';
+import { BRIDGE_LOOP_PROBE } from '../../host/firewall/port-security-rules.ts';
+import { isVmBridgePort } from '../../host/linux/interface-names.ts';
+import { OVERSIZED_NFLOG_GROUP } from '../../lib/api/host-resource-names.ts';
+import { ByteWriter } from '../../lib/core/bytes.ts';
+import { parseMac } from '../../lib/core/mac.ts';
+import { sendFrame } from '../../lib/sys/ethernet/packet-socket.ts';
+import { PortFrameReader } from './port-frame-reader.ts';
 
 const LOOP_TICK_MS = 1000;
 /** The state of a bridge without external ports, and so without looped ones. */

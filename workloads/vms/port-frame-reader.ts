@@ -3,8 +3,8 @@
  * sender can forge every byte of a frame, but not its port. A packet socket on the bridge does not
  * report the port, so nftables rules in port-security-rules.ts pass the frames on through NFLOG.
  */
-import { errorText } from '../../lib/core/errors.js';
-import { NflogReader } from '../../lib/sys/netlink/nflog-reader.js';
+import { errorText } from '../../lib/core/errors.ts';
+import { NflogReader } from '../../lib/sys/netlink/nflog-reader.ts';
 
 const MAX_PACKET_BYTES = 1500;
 /** Maximum number of reads per `receive` call, so that a flood cannot block the caller. */

@@ -1,5 +1,5 @@
 /** The kinds of problems of virtual machines and DHCP. */
-import { defineFault, defineWarning } from '../../lib/core/problem.js';
+import { defineFault, defineWarning } from '../../lib/core/problem.ts';
 
 export const DHCP_UNAVAILABLE = defineFault('dhcp-unavailable', {
   meaning: 'VMs get no addresses, because the router cannot receive or answer DHCP requests.',

@@ -3,26 +3,26 @@
  * probes to the VM's addresses, and injects a DHCP request into the port.
  */
 
-import type { HostContext } from '../../host/context.js';
-import type { LinkState } from '../../host/linux/link-state.js';
-import { errorText } from '../../lib/core/errors.js';
-import { formatMac } from '../../lib/core/mac.js';
+import type { HostContext } from '../../host/context.ts';
+import type { LinkState } from '../../host/linux/link-state.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { formatMac } from '../../lib/core/mac.ts';
 import {
   createPassedCheck,
   createSkippedCheck,
   fixByCommand,
   type Problem,
-} from '../../lib/core/problem.js';
-import { sh } from '../../lib/core/shell.js';
-import type { ArpAddressProber } from '../addresses/arp-address-prober.js';
-import type { DhcpService } from './dhcp-service.js';
+} from '../../lib/core/problem.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { ArpAddressProber } from '../addresses/arp-address-prober.ts';
+import type { DhcpService } from './dhcp-service.ts';
 import {
   DUPLICATE_VM_MAC,
   VM_PORT_RESTRICTED,
   VM_UNREACHABLE,
   VM_WITHOUT_ADDRESS,
-} from './problems.js';
-import type { VmService } from './vm-service.js';
+} from './problems.ts';
+import type { VmService } from './vm-service.ts';
 
 interface PortCheckContext extends HostContext {
   readonly arpProber: ArpAddressProber;

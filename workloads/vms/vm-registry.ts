@@ -11,11 +11,11 @@
  * The addresses themselves are stored only in the allocator. `VmService` drives this class.
  */
 
-import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-security-set-elements.js';
-import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.js';
-import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.js';
-import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import type { StoredVm } from '../registry/workload-store.js';
+import type { DeviceSeenOnBridgePort } from '../../host/firewall/port-security-set-elements.ts';
+import { VM_OWNER_ID_PREFIX } from '../../ipam/allocator-types.ts';
+import { type Cidr, cidrContains, type Ip } from '../../lib/core/ip.ts';
+import { formatMac, type Mac, parseMac } from '../../lib/core/mac.ts';
+import type { StoredVm } from '../registry/workload-store.ts';
 
 interface VmEntry extends Omit<StoredVm, 'id'> {
   /**

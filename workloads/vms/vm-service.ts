@@ -5,19 +5,19 @@
  *    nftables: observed NICs ──> VM registry ──> allocator: claim, release ──> other hosts
  */
 
-import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.js';
-import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.js';
-import { RequestError } from '../../lib/core/errors.js';
-import { readKernelBootId } from '../../lib/core/io/tolerant-read.js';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.js';
-import { formatMac, type Mac, parseMac } from '../../lib/core/mac.js';
-import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.js';
-import type { Problem } from '../../lib/core/problem.js';
-import type { AddressContext, AddressService } from '../addresses/address-service.js';
-import type { NameService } from '../names/name-service.js';
-import { listBridgePortNames } from '../registry/registry-runner.js';
-import type { StoredVm } from '../registry/workload-store.js';
-import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.js';
+import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.ts';
+import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.ts';
+import { RequestError } from '../../lib/core/errors.ts';
+import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.ts';
+import { formatMac, type Mac, parseMac } from '../../lib/core/mac.ts';
+import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { AddressContext, AddressService } from '../addresses/address-service.ts';
+import type { NameService } from '../names/name-service.ts';
+import { listBridgePortNames } from '../registry/registry-runner.ts';
+import type { StoredVm } from '../registry/workload-store.ts';
+import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.ts';
 import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
@@ -26,7 +26,7 @@ import {
   type VmAction,
   VmRegistry,
   vmIdForMac,
-} from './vm-registry.js';
+} from './vm-registry.ts';
 
 /** The context of the services for VMs, which exist only if IPAM is enabled. */
 export interface VmContext extends AddressContext {

@@ -13,13 +13,13 @@ import {
   rmSync,
   writeFileSync,
 } from 'node:fs';
-import { errorText } from '../../../lib/core/errors.js';
-import { readKernelBootId, readOrNull } from '../../../lib/core/io/tolerant-read.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { openMemoryFile } from '../../../lib/sys/memory-file.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
-import { releaseFileSpace, reserveFileSpace } from '../../../lib/sys/sparse-file.js';
-import { FLOW_BASE_BYTES, FLOW_TABLE_BYTES, type FlowMemory } from '../flow-table.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import { readKernelBootId, readOrNull } from '../../../lib/core/io/tolerant-read.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { openMemoryFile } from '../../../lib/sys/memory-file.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
+import { releaseFileSpace, reserveFileSpace } from '../../../lib/sys/sparse-file.ts';
+import { FLOW_BASE_BYTES, FLOW_TABLE_BYTES, type FlowMemory } from '../flow-table.ts';
 
 /** The first page has the seed of the hash function, and then the signature. The table follows. */
 const PREAMBLE_BYTES = 4096;

@@ -3,17 +3,17 @@
  * connection can use it as an extra transport.
  */
 
-import { getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { getLaneUdpPort } from '../../../lib/core/mesh-ports.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import { LinkControlMessageType } from '../../link/reachability-monitor.js';
-import type { SleeveTransport } from '../sleeve-transport.js';
-import type { TapQueueSteering } from '../tap-queue-steering.js';
+} from '../../../mesh/overlay-transport.ts';
+import { LinkControlMessageType } from '../../link/reachability-monitor.ts';
+import type { SleeveTransport } from '../sleeve-transport.ts';
+import type { TapQueueSteering } from '../tap-queue-steering.ts';
 
 const MAX_PORT = 65_535;
 

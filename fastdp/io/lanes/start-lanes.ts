@@ -3,13 +3,13 @@
  * when a queue closes. Lanes therefore open their queues one after another, and if one lane stops,
  * all lanes must stop.
  */
-import { errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
-import { SleeveTransport } from '../sleeve-transport.js';
-import type { TapQueueSteering } from '../tap-queue-steering.js';
-import type { DataPlaneThreadOptions } from '../thread-messages.js';
-import { LaneTransport } from './lane-transport.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { getLaneUdpPort } from '../../../lib/core/mesh-ports.ts';
+import { SleeveTransport } from '../sleeve-transport.ts';
+import type { TapQueueSteering } from '../tap-queue-steering.ts';
+import type { DataPlaneThreadOptions } from '../thread-messages.ts';
+import { LaneTransport } from './lane-transport.ts';
 
 export interface StartLanesDeps {
   /** The primary data plane. It must use the same options and TAP queue steering as the lanes. */

@@ -7,10 +7,10 @@
  * except for `hdr_len`, which is only a hint and is never used.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { completeChecksum } from '../../packet/checksum.js';
-import { GsoFrame } from '../../packet/gso-frame.js';
-import { PartialChecksum } from '../../packet/partial-checksum.js';
-import { TCP, TransportHeader, UDP } from '../../packet/transport-protocol.js';
+import { completeChecksum } from '../../packet/checksum.ts';
+import { GsoFrame } from '../../packet/gso-frame.ts';
+import { PartialChecksum } from '../../packet/partial-checksum.ts';
+import { TCP, TransportHeader, UDP } from '../../packet/transport-protocol.ts';
 import {
   GSO_ECN,
   GSO_NONE,
@@ -20,7 +20,7 @@ import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
-} from './vnet-header.js';
+} from './vnet-header.ts';
 
 /** Receives one frame. Returns false to skip the remaining segments of the same GSO frame. */
 export type FrameSink = (buffer: Uint8Array, offset: number, frameBytes: number) => boolean;

@@ -3,8 +3,8 @@
  * with a header that contains its VXLAN network identifier (VNI). See
  * ../../kernel/bpf-map-layout.ts.
  */
-import { PUNT_HEADER_BYTES } from '../../kernel/bpf-map-layout.js';
-import { VNET_HEADER_BYTES, VnetHeaderOffset } from './vnet-header.js';
+import { PUNT_HEADER_BYTES } from '../../kernel/bpf-map-layout.ts';
+import { VNET_HEADER_BYTES, VnetHeaderOffset } from './vnet-header.ts';
 
 const VNI_AT = 10;
 

@@ -10,21 +10,21 @@
  * of the kernel's GRO.
  * Source: Documentation/networking/segmentation-offloads.rst in the Linux kernel.
  */
-import { DataViewCache, foldChecksum, onesComplementSum } from '../../packet/checksum.js';
-import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.js';
+import { DataViewCache, foldChecksum, onesComplementSum } from '../../packet/checksum.ts';
+import { ETHERTYPE_IPV4, ETHERTYPE_IPV6 } from '../../packet/frame.ts';
 import {
   findTransportProtocol,
   TCP,
   type TransportProtocol,
   UDP,
-} from '../../packet/transport-protocol.js';
+} from '../../packet/transport-protocol.ts';
 import {
   IPV6_HEADER_BYTES,
   TCP_ACK,
   TCP_PSH,
   VNET_HEADER_BYTES,
   writeGsoHeader,
-} from './vnet-header.js';
+} from './vnet-header.ts';
 
 const ETHERNET_BYTES = 14;
 const IPV4_BYTES = 20;

@@ -13,7 +13,7 @@
  *
  * Source: VIRTIO 1.2 section 5.1.6, linux/virtio_net.h.
  */
-import { TCP, type TransportProtocol } from '../../packet/transport-protocol.js';
+import { TCP, type TransportProtocol } from '../../packet/transport-protocol.ts';
 
 export const VNET_HEADER_BYTES = 10;
 export const VnetHeaderOffset = {

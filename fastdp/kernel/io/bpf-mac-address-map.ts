@@ -1,8 +1,8 @@
 /** Access to the eBPF map of MAC addresses. See ../bpf-map-layout.ts for its layout. */
-import { BpfMap } from '../../../lib/sys/bpf/bpf.js';
-import { writeU48 } from '../../packet/datagram-layout.js';
-import { MAC_ADDRESS_MAP_LAYOUT } from '../bpf-map-layout.js';
-import type { BpfMacMapOperations } from '../mac-table-mirror.js';
+import { BpfMap } from '../../../lib/sys/bpf/bpf.ts';
+import { writeU48 } from '../../packet/datagram-layout.ts';
+import { MAC_ADDRESS_MAP_LAYOUT } from '../bpf-map-layout.ts';
+import type { BpfMacMapOperations } from '../mac-table-mirror.ts';
 
 /**
  * Capacity of the eBPF map, equal to that of the data plane's MAC table. If the map is full, frames

@@ -2,7 +2,7 @@
  * Typed access to the eBPF maps of the kernel fast path. See ../bpf-map-layout.ts for their
  * layouts.
  */
-import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../lib/core/ip.js';
+import { type Ip, ipBytes, ipFromBytes, isIpv6 } from '../../../lib/core/ip.ts';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
@@ -16,15 +16,15 @@ import {
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
-} from '../bpf-map-layout.js';
+} from '../bpf-map-layout.ts';
 import type {
   FastPathMapOperations,
   FrameCounts,
   RecordedHeartbeats,
   VxlanPeerRoute,
   VxlanSender,
-} from '../vxlan-tunnel-manager.js';
-import type { FastPathBpfMaps } from './vxlan-device.js';
+} from '../vxlan-tunnel-manager.ts';
+import type { FastPathBpfMaps } from './vxlan-device.ts';
 
 const TTL = 64;
 const IPV6_BYTES = 16;

@@ -12,11 +12,11 @@
  * the skb.
  * Source: linux/bpf.h, bpf-helpers(7).
  */
-import { BpfAssembler, type Register } from '../../../lib/sys/bpf/bpf-assembler.js';
-import { Errno } from '../../../lib/sys/libc.js';
-import { TcVerdict } from '../../../lib/sys/netlink/traffic-control.js';
-import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/gso-segment-rate-limiter.js';
-import { PROBE_ADDRESS } from '../../packet/delivery-probe.js';
+import { BpfAssembler, type Register } from '../../../lib/sys/bpf/bpf-assembler.ts';
+import { Errno } from '../../../lib/sys/libc.ts';
+import { TcVerdict } from '../../../lib/sys/netlink/traffic-control.ts';
+import { MIN_TCP_SEGMENT_PAYLOAD_BYTES } from '../../outbound/gso-segment-rate-limiter.ts';
+import { PROBE_ADDRESS } from '../../packet/delivery-probe.ts';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   ANY_VNI,
@@ -31,7 +31,7 @@ import {
   TRAFFIC_MAP_LAYOUT,
   TunnelFlag,
   VXLAN_SKB_PRIORITY,
-} from '../bpf-map-layout.js';
+} from '../bpf-map-layout.ts';
 
 /** File descriptors of the maps that the programs use. */
 export type FastPathMapFds = Readonly<

@@ -3,15 +3,15 @@
  * such a NIC, ping and heartbeats work but TCP does not.
  */
 
-import { errorCode } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { sh } from '../../../lib/core/shell.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { sh } from '../../../lib/core/shell.ts';
 import {
   getDriverName,
   hasTxChecksumOffload,
   setTxChecksumOffload,
-} from '../../../lib/sys/ethernet/ethtool.js';
-import type { RouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
+} from '../../../lib/sys/ethernet/ethtool.ts';
+import type { RouteNetlink } from '../../../lib/sys/netlink/rtnetlink.ts';
 
 /**
  * NIC drivers with faulty VXLAN checksum offload. VMware's vmxnet3 fails on some ESXi and Linux

@@ -3,19 +3,19 @@
  * device and its programs in a temporary network namespace, sends a frame through VXLAN over
  * loopback, and checks that the frame is punted to the TAP device.
  */
-import { errorText } from '../../../lib/core/errors.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { Tap } from '../../../lib/sys/ethernet/tap.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
-import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
-import { withNewNetns } from '../../../lib/sys/netns.js';
-import { PollSet } from '../../../lib/sys/poll.js';
-import { makeVni, PUNT_HEADER_BYTES } from '../bpf-map-layout.js';
-import { BpfMacAddressMap } from './bpf-mac-address-map.js';
-import { BpfMaps } from './bpf-maps.js';
-import { VxlanDevice } from './vxlan-device.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { Tap } from '../../../lib/sys/ethernet/tap.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
+import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.ts';
+import { withNewNetns } from '../../../lib/sys/netns.ts';
+import { PollSet } from '../../../lib/sys/poll.ts';
+import { makeVni, PUNT_HEADER_BYTES } from '../bpf-map-layout.ts';
+import { BpfMacAddressMap } from './bpf-mac-address-map.ts';
+import { BpfMaps } from './bpf-maps.ts';
+import { VxlanDevice } from './vxlan-device.ts';
 
 const LOOPBACK = parseIp('127.0.0.1');
 const PORT = 6784;

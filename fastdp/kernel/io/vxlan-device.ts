@@ -5,23 +5,23 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../lib/sys/bpf/bpf.js';
-import { Errno, libc, sysError } from '../../../lib/sys/libc.js';
-import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { BpfMap, type BpfMapSpec, BpfProgram, openProgramMaps } from '../../../lib/sys/bpf/bpf.ts';
+import { Errno, libc, sysError } from '../../../lib/sys/libc.ts';
+import { hasErrno } from '../../../lib/sys/netlink/netlink.ts';
 import {
   ignoreMissingLink,
   type NetlinkLink,
   RouteNetlink,
   withRouteNetlink,
-} from '../../../lib/sys/netlink/rtnetlink.js';
-import type { TcDirection } from '../../../lib/sys/netlink/tcx.js';
+} from '../../../lib/sys/netlink/rtnetlink.ts';
+import type { TcDirection } from '../../../lib/sys/netlink/tcx.ts';
 import {
   attachProgram,
   detachProgram,
   listAttachedPrograms,
-} from '../../../lib/sys/netlink/traffic-control.js';
+} from '../../../lib/sys/netlink/traffic-control.ts';
 import {
   ALLOWED_SENDERS_MAP_LAYOUT,
   HEARTBEATS_MAP_LAYOUT,
@@ -31,16 +31,16 @@ import {
   SENDER_CACHE_MAP_LAYOUT,
   SHORT_PEER_ID_COUNT,
   TRAFFIC_MAP_LAYOUT,
-} from '../bpf-map-layout.js';
-import { MAC_ADDRESS_MAP_SPEC } from './bpf-mac-address-map.js';
+} from '../bpf-map-layout.ts';
+import { MAC_ADDRESS_MAP_SPEC } from './bpf-mac-address-map.ts';
 import {
   buildEgressProgram,
   buildIngressProgram,
   buildTapToBridgeBpfProgram,
   buildTunnelSourceIpFeatureProbe,
   type FastPathMapFds,
-} from './bpf-programs.js';
-import { disableFaultyChecksumOffload } from './faulty-checksum-offload.js';
+} from './bpf-programs.ts';
+import { disableFaultyChecksumOffload } from './faulty-checksum-offload.ts';
 
 const MAX_PAIRS = 16_384;
 /**

@@ -3,11 +3,11 @@
  * kernel's VXLAN device, which owns the local port.
  * Source: ip(7), ipv6(7), socket(7).
  */
-import { type Family, type Ip, ipFamily } from '../../../lib/core/ip.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { createUnderlayPath } from '../../../lib/core/socket-address.js';
-import { checkSyscall, errno, errnoName, libc } from '../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { type Family, type Ip, ipFamily } from '../../../lib/core/ip.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { createUnderlayPath } from '../../../lib/core/socket-address.ts';
+import { checkSyscall, errno, errnoName, libc } from '../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
 import {
   AF_INET,
   AF_INET6,
@@ -15,11 +15,11 @@ import {
   SOCK_DGRAM,
   SOL_SOCKET,
   setIntSocketOption,
-} from '../../../lib/sys/socket-options.js';
-import { SendBatch } from '../../../lib/sys/udp/send-batch.js';
-import { ANY_ADDRESS } from '../../../lib/sys/udp/udp-socket-pair.js';
-import { encodeHeartbeat } from '../heartbeat-frame.js';
-import type { VxlanSender } from '../vxlan-tunnel-manager.js';
+} from '../../../lib/sys/socket-options.ts';
+import { SendBatch } from '../../../lib/sys/udp/send-batch.ts';
+import { ANY_ADDRESS } from '../../../lib/sys/udp/udp-socket-pair.ts';
+import { encodeHeartbeat } from '../heartbeat-frame.ts';
+import type { VxlanSender } from '../vxlan-tunnel-manager.ts';
 
 const SO_NO_CHECK = 11;
 const IPPROTO_IP = 0;

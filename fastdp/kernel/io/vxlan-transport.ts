@@ -3,31 +3,31 @@
  * code only sets up and monitors the VXLAN paths and never forwards frames, so it can run on the
  * main thread. Frames that the kernel cannot forward use sleeve, the user-space transport.
  */
-import { errorCode, errorText } from '../../../lib/core/errors.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { Logger } from '../../../lib/core/log.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { PeerTraffic } from '../../../lib/core/protocol-status.js';
-import { createUnderlayPath } from '../../../lib/core/socket-address.js';
-import { getPathMtu } from '../../../lib/sys/udp/udp-socket-pair.js';
+import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { PeerTraffic } from '../../../lib/core/protocol-status.ts';
+import { createUnderlayPath } from '../../../lib/core/socket-address.ts';
+import { getPathMtu } from '../../../lib/sys/udp/udp-socket-pair.ts';
 import {
   type ForwardingTables,
   type OverlayTransport,
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
   type TransportConnectionParams,
   type TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import { subtractTraffic } from '../../counters.js';
-import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.js';
+} from '../../../mesh/overlay-transport.ts';
+import { subtractTraffic } from '../../counters.ts';
+import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.ts';
 import {
   type FrameCounts,
   type VxlanPeerRoute,
   VxlanTunnelManager,
   type VxlanTunnelManagerOptions,
-} from '../vxlan-tunnel-manager.js';
-import { BpfMaps } from './bpf-maps.js';
-import { removeVxlanDevice, supportsTunnelSourceAddress, VxlanDevice } from './vxlan-device.js';
-import { VxlanSocket } from './vxlan-socket.js';
+} from '../vxlan-tunnel-manager.ts';
+import { BpfMaps } from './bpf-maps.ts';
+import { removeVxlanDevice, supportsTunnelSourceAddress, VxlanDevice } from './vxlan-device.ts';
+import { VxlanSocket } from './vxlan-socket.ts';
 
 /** The standard Ethernet MTU, assumed if the kernel cannot report a path MTU. */
 const DEFAULT_MTU = 1500;

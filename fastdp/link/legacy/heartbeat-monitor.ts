@@ -7,7 +7,7 @@
  * MTU probes check the outbound direction. The inbound direction can be checked only through the
  * peer's heartbeats, which come every ten seconds.
  */
-import type { SocketAddress, UnderlayPath } from '../../../lib/core/socket-address.js';
+import type { SocketAddress, UnderlayPath } from '../../../lib/core/socket-address.ts';
 import {
   describeUdpFailure,
   LinkControlMessageType,
@@ -16,7 +16,7 @@ import {
   ReachabilityFrame,
   type ReachabilityMonitor,
   type ReachabilityOptions,
-} from '../reachability-monitor.js';
+} from '../reachability-monitor.ts';
 
 const FAST_HEARTBEAT_MS = 500;
 /**

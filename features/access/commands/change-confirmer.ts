@@ -6,13 +6,13 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { parseOrNull } from '../../../lib/core/untrusted-text.js';
-import type { GossipSender } from '../../../mesh/gossip-channel.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import type { AccessContext } from '../context.js';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { parseOrNull } from '../../../lib/core/untrusted-text.ts';
+import type { GossipSender } from '../../../mesh/gossip-channel.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import type { AccessContext } from '../context.ts';
 
 const TIMEOUT_MS = 5_000;
 const POLL_MS = 5;

@@ -1,10 +1,10 @@
 /** Refuses a rule that is valid, but would not do what its author means. */
-import { RequestError } from '../../../lib/core/errors.js';
-import { findClosestWord } from '../../../lib/core/find-closest-word.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import type { KnownTargets } from '../explain/known-targets.js';
-import { isTargetMatched } from '../explain/unmatched-rules.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { findClosestWord } from '../../../lib/core/find-closest-word.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import type { KnownTargets } from '../explain/known-targets.ts';
+import { isTargetMatched } from '../explain/unmatched-rules.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,
@@ -14,7 +14,7 @@ import {
   isDottedName,
   isFlatRule,
   isNamedEndpoint,
-} from '../rules/rule.js';
+} from '../rules/rule.ts';
 
 const MAX_SUGGESTIONS = 3;
 const SOURCE_KEYWORDS = [ANY_SOURCE_KEYWORD, DENY_ALL_SOURCE_KEYWORD];

@@ -2,23 +2,23 @@
  * Says what the rules do with the clients of a published port. It also ends the rule
  * `any TARGET:PORTS`, which earlier releases stored for a publication.
  */
-import type { AllowRuleChangeRequest } from '../../../lib/api/allow-and-route-endpoints.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { AccessContext } from '../context.js';
-import type { Enforcement } from '../enforcement.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
+import type { AllowRuleChangeRequest } from '../../../lib/api/allow-and-route-endpoints.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { AccessContext } from '../context.ts';
+import type { Enforcement } from '../enforcement.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import {
   excludePorts,
   hasPublicSource,
   sharePorts,
   toRulePorts,
-} from '../rules/published-ports.js';
+} from '../rules/published-ports.ts';
 import {
   type AllowRule,
   ANY_SOURCE_KEYWORD,
   formatCanonicalRule,
   formatRuleFileLine,
-} from '../rules/rule.js';
+} from '../rules/rule.ts';
 
 type Ports = ReturnType<AccessContext['listPublications']>[number]['target']['ports'];
 

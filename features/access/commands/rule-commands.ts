@@ -6,15 +6,15 @@ import type {
   AllowRuleChangeRequest,
   RuleFileReply,
   RuleFileRequest,
-} from '../../../lib/api/allow-and-route-endpoints.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { commitChanges } from '../../../lib/core/io/commit-barrier.js';
-import { type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { getHostIdentity, listHostEntries, type WithDns } from '../context.js';
-import { type CommandContext, KnownTargets } from '../explain/known-targets.js';
-import { findUnmatchedEnds, findUnmatchedRules } from '../explain/unmatched-rules.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
-import { listIncomingTcpConnections } from '../rules/incoming-connections.js';
+} from '../../../lib/api/allow-and-route-endpoints.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { commitChanges } from '../../../lib/core/io/commit-barrier.ts';
+import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { getHostIdentity, listHostEntries, type WithDns } from '../context.ts';
+import { type CommandContext, KnownTargets } from '../explain/known-targets.ts';
+import { findUnmatchedEnds, findUnmatchedRules } from '../explain/unmatched-rules.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import { listIncomingTcpConnections } from '../rules/incoming-connections.ts';
 import {
   type AllowRule,
   type AllowRuleIdentity,
@@ -33,11 +33,11 @@ import {
   parseRule,
   parseRuleFile,
   toClosingRule,
-} from '../rules/rule.js';
-import { createRuleFault } from '../rules/rule-faults.js';
-import type { RuleChange } from '../rules/rule-source.js';
-import { checkNewRule } from './check-new-rule.js';
-import { judgePorts, listYieldingRules, toOpeningRule } from './published-port-rules.js';
+} from '../rules/rule.ts';
+import { createRuleFault } from '../rules/rule-faults.ts';
+import type { RuleChange } from '../rules/rule-source.ts';
+import { checkNewRule } from './check-new-rule.ts';
+import { judgePorts, listYieldingRules, toOpeningRule } from './published-port-rules.ts';
 
 export class RuleCommands {
   readonly #context: WithDns<CommandContext>;

@@ -3,19 +3,19 @@
  * finds out where the others were last seen.
  */
 
-import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
-import { isContainerId } from '../../../lib/core/containers.js';
-import { stripDnsDomain, toDnsLabel } from '../../../lib/core/domain-name.js';
-import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import { type AccessContext, getHostIdentity, type WithDns } from '../context.js';
-import type { Enforcement } from '../enforcement.js';
-import type { AdminGate } from '../guards/admin-gate.js';
-import type { GrantService } from '../guards/grant-service.js';
-import { isHostAbsent, isStaticEntry } from '../names/target-record-trust.js';
-import type { RuleFaultExchange } from '../rules/rule-faults.js';
-import type { RuleSource } from '../rules/rule-source.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.ts';
+import { isContainerId } from '../../../lib/core/containers.ts';
+import { stripDnsDomain, toDnsLabel } from '../../../lib/core/domain-name.ts';
+import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
+import { type AccessContext, getHostIdentity, type WithDns } from '../context.ts';
+import type { Enforcement } from '../enforcement.ts';
+import type { AdminGate } from '../guards/admin-gate.ts';
+import type { GrantService } from '../guards/grant-service.ts';
+import { isHostAbsent, isStaticEntry } from '../names/target-record-trust.ts';
+import type { RuleFaultExchange } from '../rules/rule-faults.ts';
+import type { RuleSource } from '../rules/rule-source.ts';
 
 /** The context of the commands and diagnostics, which exist only in a network with a password. */
 export interface CommandContext extends AccessContext {

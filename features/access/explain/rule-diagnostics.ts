@@ -6,29 +6,29 @@
 import type {
   AllowRulesReport,
   RuleTargetProbeResult,
-} from '../../../lib/api/allow-and-route-endpoints.js';
+} from '../../../lib/api/allow-and-route-endpoints.ts';
 import {
   type PolicyExplanationReply,
   parsePort,
-} from '../../../lib/api/network-policy-endpoints.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { type Ip, parseCidr, parseIpOrNull } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import { parseOrNull, truncateText } from '../../../lib/core/untrusted-text.js';
-import { getHostIdentity, hasDns, listHostEntries } from '../context.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
-import { isStaticEntry } from '../names/target-record-trust.js';
-import { formatAllowCommand, formatAllowRule, isNamedEndpoint } from '../rules/rule.js';
-import { createRuleFault } from '../rules/rule-faults.js';
-import { type CommandContext, KnownTargets } from './known-targets.js';
+} from '../../../lib/api/network-policy-endpoints.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { type Ip, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import { parseOrNull, truncateText } from '../../../lib/core/untrusted-text.ts';
+import { getHostIdentity, hasDns, listHostEntries } from '../context.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import { isStaticEntry } from '../names/target-record-trust.ts';
+import { formatAllowCommand, formatAllowRule, isNamedEndpoint } from '../rules/rule.ts';
+import { createRuleFault } from '../rules/rule-faults.ts';
+import { type CommandContext, KnownTargets } from './known-targets.ts';
 import {
   chooseProbeSources,
   listLanTargets,
   planTargetProbes,
   runTargetProbes,
-} from './target-probe.js';
-import { findUnmatchedRules } from './unmatched-rules.js';
+} from './target-probe.ts';
+import { findUnmatchedRules } from './unmatched-rules.ts';
 
 /** The peer names of the hosts of a connection's ends, as far as the caller knows them. */
 type EndHosts = Partial<Record<'fromHost' | 'toHost', string | undefined>>;

@@ -11,24 +11,24 @@
  * for the target's port is kept. This works for any port, and does not need br_netfilter.
  */
 
-import type { HostContext } from '../../../host/context.js';
-import { PROBE_CHAIN_PRIORITIES } from '../../../host/firewall/layout.js';
-import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.js';
+import type { HostContext } from '../../../host/context.ts';
+import { PROBE_CHAIN_PRIORITIES } from '../../../host/firewall/layout.ts';
+import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import {
   buildFirewallProbePacket,
   buildProbeFrame,
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
-} from '../../../host/firewall/probe-packet.js';
-import { dropUncounted } from '../../../host/firewall/rule-syntax.js';
-import type { Tracer } from '../../../host/linux/packet-tracer.js';
-import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.js';
+} from '../../../host/firewall/probe-packet.ts';
+import { dropUncounted } from '../../../host/firewall/rule-syntax.ts';
+import type { Tracer } from '../../../host/linux/packet-tracer.ts';
+import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.ts';
 import {
   DOCKER_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../../lib/api/host-resource-names.js';
-import { errorText, RequestError } from '../../../lib/core/errors.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { errorText, RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -39,11 +39,11 @@ import {
   ipFamily,
   ipFromBytes,
   networkOf,
-} from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import type { NftTraceEvent } from '../../../lib/core/nftables-types.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
-import type { AllowRuleIdentity } from '../rules/rule.js';
+} from '../../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import type { NftTraceEvent } from '../../../lib/core/nftables-types.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import type { AllowRuleIdentity } from '../rules/rule.ts';
 
 /** The time limit for all probes together. Targets not probed in time are reported as unknown. */
 const TIME_LIMIT_MS = 10_000;

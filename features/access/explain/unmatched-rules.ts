@@ -4,11 +4,11 @@
  * or an attempt to write an egress rule. A stopped or unreachable target still needs its rule.
  */
 
-import type { UnmatchedRule } from '../../../lib/api/allow-and-route-endpoints.js';
-import { cidrsOverlap } from '../../../lib/core/ip.js';
-import { sh } from '../../../lib/core/shell.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.js';
+import type { UnmatchedRule } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { cidrsOverlap } from '../../../lib/core/ip.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.ts';
 import {
   type AllowRule,
   EVERY_TARGET,
@@ -16,8 +16,8 @@ import {
   formatCanonicalRule,
   formatRuleFileLine,
   isNamedEndpoint,
-} from '../rules/rule.js';
-import type { KnownTargets } from './known-targets.js';
+} from '../rules/rule.ts';
+import type { KnownTargets } from './known-targets.ts';
 
 const MAX_NAMED_HOSTS = 3;
 const MAX_SUGGESTED_RULES = 3;

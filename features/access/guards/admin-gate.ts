@@ -4,21 +4,21 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { GateMemory } from '../../../fastdp/gate/gate-memory.js';
-import { admitsAttempt, type GateTable, type Opening } from '../../../fastdp/gate/gate-table.js';
-import { mapFlowFile, openFlowFile } from '../../../fastdp/gate/io/flow-file.js';
-import type { ConnectionAttempt } from '../../../host/filter/filter-rule.js';
-import { FLOW_FILE_SUFFIX } from '../../../lib/api/host-resource-names.js';
-import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
-import { EVERY_SUBJECT } from '../../../lib/core/grant.js';
-import { type Ip, parseCidr } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { TRAFFIC_LIMITED } from '../../../lib/health/problems.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import type { AccessContext } from '../context.js';
-import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.js';
-import { IP_PROTOCOLS, listOpenings } from './openings.js';
+import { GateMemory } from '../../../fastdp/gate/gate-memory.ts';
+import { admitsAttempt, type GateTable, type Opening } from '../../../fastdp/gate/gate-table.ts';
+import { mapFlowFile, openFlowFile } from '../../../fastdp/gate/io/flow-file.ts';
+import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
+import { FLOW_FILE_SUFFIX } from '../../../lib/api/host-resource-names.ts';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
+import { EVERY_SUBJECT } from '../../../lib/core/grant.ts';
+import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { TRAFFIC_LIMITED } from '../../../lib/health/problems.ts';
+import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
+import type { AccessContext } from '../context.ts';
+import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.ts';
+import { IP_PROTOCOLS, listOpenings } from './openings.ts';
 
 interface AdminGateContext extends AccessContext {
   readonly authority: PolicyAuthority;

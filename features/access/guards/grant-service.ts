@@ -1,18 +1,18 @@
 /** Tells DNS and the data plane what each worker may use, and explains what they refuse. */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import type { AddressGuardTable } from '../../../fastdp/address-guard.js';
-import { getOrInsert } from '../../../lib/core/caches.js';
-import { RequestError } from '../../../lib/core/errors.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import type { AddressGuardTable } from '../../../fastdp/address-guard.ts';
+import { getOrInsert } from '../../../lib/core/caches.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
 import {
   coversSubject,
   EVERY_SUBJECT,
   formatGrantCommand,
   isGrantSubject,
   networkSubject,
-} from '../../../lib/core/grant.js';
-import { noteChange } from '../../../lib/core/io/commit-barrier.js';
+} from '../../../lib/core/grant.ts';
+import { noteChange } from '../../../lib/core/io/commit-barrier.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,17 +23,17 @@ import {
   type Ip,
   parseIpOrNull,
   toHostCidr,
-} from '../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import { hostHolder, tokenHolder } from '../../../mesh/members/grants.js';
-import { type GrantsContext, isGuardedNetwork } from '../context.js';
-import { GRANT_MISSING } from '../problems.js';
-import { GuardedNames } from './guarded-names.js';
+} from '../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
+import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
+import { hostHolder, tokenHolder } from '../../../mesh/members/grants.ts';
+import { type GrantsContext, isGuardedNetwork } from '../context.ts';
+import { GRANT_MISSING } from '../problems.ts';
+import { GuardedNames } from './guarded-names.ts';
 
 /** How long a refused frame is remembered. The data plane reports one per host and second. */
 const REFUSAL_MS = 60_000;

@@ -13,24 +13,24 @@ import {
   type DnsNameEntry,
   isAddressRecord,
   isLiveNameEntry,
-} from '../../../dns/name-entry.js';
-import type { DnsNameTable } from '../../../dns/name-table.js';
-import { toReverseLookupName } from '../../../dns/record-data.js';
-import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.js';
+} from '../../../dns/name-entry.ts';
+import type { DnsNameTable } from '../../../dns/name-table.ts';
+import { toReverseLookupName } from '../../../dns/record-data.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.ts';
 import {
   canonicalizeDomainName,
   isWithinDomain,
   stripDnsDomain,
-} from '../../../lib/core/domain-name.js';
-import { EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.js';
-import { type Cidr, cidrContains, type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { hostHolder } from '../../../mesh/members/grants.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { isVmId } from '../../../workloads/vms/vm-registry.js';
-import { type GrantsContext, isGuardedNetwork } from '../context.js';
-import { followAliases } from '../names/follow-aliases.js';
-import type { GuardedAddress } from '../state.js';
+} from '../../../lib/core/domain-name.ts';
+import { EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.ts';
+import { type Cidr, cidrContains, type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { hostHolder } from '../../../mesh/members/grants.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { isVmId } from '../../../workloads/vms/vm-registry.ts';
+import { type GrantsContext, isGuardedNetwork } from '../context.ts';
+import { followAliases } from '../names/follow-aliases.ts';
+import type { GuardedAddress } from '../state.ts';
 
 const keyOf = ({ origin, name, address, subject }: GuardedAddress): string =>
   `${origin} ${name} ${address} ${subject}`;

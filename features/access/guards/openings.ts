@@ -3,13 +3,13 @@
  * network, an approved route, an exit node and a publication. The admin's data plane enforces this
  * list, and `weave trace` on any host explains it.
  */
-import type { Opening } from '../../../fastdp/gate/gate-table.js';
-import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.js';
-import { networkSubject } from '../../../lib/core/grant.js';
-import { cidrsOverlap, type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { Grants } from '../../../mesh/members/grants.js';
-import { type AccessContext, listHostAddresses, listHostEntries } from '../context.js';
+import type { Opening } from '../../../fastdp/gate/gate-table.ts';
+import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
+import { networkSubject } from '../../../lib/core/grant.ts';
+import { cidrsOverlap, type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { Grants } from '../../../mesh/members/grants.ts';
+import { type AccessContext, listHostAddresses, listHostEntries } from '../context.ts';
 
 export const IP_PROTOCOLS = { TCP: 6, UDP: 17, SCTP: 132 } as const;
 const INTERNET = ['0.0.0.0/0', '2000::/3'].map(parseCidr);

@@ -3,12 +3,12 @@
  * The gate loses that opening before the other server gets any query. If the host has access rules,
  * the gate leaves the decision to them (../tables/dns-exception-rules.ts).
  */
-import { ALLOW_RULES_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import { readOrNull } from '../../../lib/core/io/tolerant-read.js';
-import type { OtherDnsServerGuard } from '../../../workloads/names/dns-redirector.js';
-import { type AccessContext, listHostAddresses } from '../context.js';
-import { DNS_ADDRESS_SET } from '../tables/dns-exception-rules.js';
-import type { AdminGate } from './admin-gate.js';
+import { ALLOW_RULES_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { readOrNull } from '../../../lib/core/io/tolerant-read.ts';
+import type { OtherDnsServerGuard } from '../../../workloads/names/dns-redirector.ts';
+import { type AccessContext, listHostAddresses } from '../context.ts';
+import { DNS_ADDRESS_SET } from '../tables/dns-exception-rules.ts';
+import type { AdminGate } from './admin-gate.ts';
 
 export function createOtherDnsGuard(
   context: AccessContext,

@@ -3,14 +3,14 @@
  * be an attacker's, so it must not allow anything. It may also be an address's only protection.
  */
 
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { RULE_NAME_KEPT } from '../problems.js';
-import type { StaticRecord } from '../state.js';
-import { CLOSED_TARGET, type RuleEvaluator } from './rule-evaluator.js';
-import { formatDnsCommand, toNameEntry } from './target-record-trust.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { RULE_NAME_KEPT } from '../problems.ts';
+import type { StaticRecord } from '../state.ts';
+import { CLOSED_TARGET, type RuleEvaluator } from './rule-evaluator.ts';
+import { formatDnsCommand, toNameEntry } from './target-record-trust.ts';
 
 /** Returns an entry that makes a record's address, or the end of its CNAME, a closed target. */
 export const toClosedEntry = ({ data }: StaticRecord, origin: PeerName, domain: string) => ({

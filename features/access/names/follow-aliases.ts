@@ -1,6 +1,6 @@
 /** Follows CNAMEs within the domain. The guards, tables and explanations all use this walk. */
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { stripDnsDomain } from '../../../lib/core/domain-name.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
 
 export interface AliasWalk {
   readonly domain: string;

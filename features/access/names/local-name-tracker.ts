@@ -12,20 +12,20 @@
  * Otherwise, it could become reachable by everyone by taking the name of a public server.
  */
 
-import { isAddressRecord } from '../../../dns/name-entry.js';
-import type { DnsNameTable } from '../../../dns/name-table.js';
-import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../../ipam/allocator-types.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../../lib/core/containers.js';
-import { nameSuffixOf, stripDnsDomain } from '../../../lib/core/domain-name.js';
-import { type Ip, isIpv6 } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
-import { longSuffixOf } from '../../../workloads/names/vm-name-registrar.js';
-import { isVmId } from '../../../workloads/vms/vm-registry.js';
-import type { FormerName, RuleNamesState } from '../state.js';
-import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
-import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './rule-name-notices.js';
-import type { PublisherCheck } from './target-record-trust.js';
+import { isAddressRecord } from '../../../dns/name-entry.ts';
+import type { DnsNameTable } from '../../../dns/name-table.ts';
+import { EXPOSED_HOST_OWNER_ID, VM_OWNER_ID_PREFIX } from '../../../ipam/allocator-types.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID, isContainerId } from '../../../lib/core/containers.ts';
+import { nameSuffixOf, stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import { type Ip, isIpv6 } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { longSuffixOf } from '../../../workloads/names/vm-name-registrar.ts';
+import { isVmId } from '../../../workloads/vms/vm-registry.ts';
+import type { FormerName, RuleNamesState } from '../state.ts';
+import { isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.ts';
+import { MAX_NAME_HOLDER_CHARS, type RuleNameWarning } from './rule-name-notices.ts';
+import type { PublisherCheck } from './target-record-trust.ts';
 
 /** Maximum number of stopped containers, and of deleted VMs, whose names are remembered. */
 const MAX_ABSENT = 500;

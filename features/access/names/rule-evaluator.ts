@@ -8,13 +8,13 @@
  * target-record-trust.ts).
  */
 
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { isAddressRecord } from '../../../dns/name-entry.js';
-import type { DnsNameTable } from '../../../dns/name-table.js';
-import { toReverseLookupName } from '../../../dns/record-data.js';
-import type { ConnectionAttempt } from '../../../host/filter/filter-rule.js';
-import { getOrInsert, memoise } from '../../../lib/core/caches.js';
-import { stripDnsDomain } from '../../../lib/core/domain-name.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { isAddressRecord } from '../../../dns/name-entry.ts';
+import type { DnsNameTable } from '../../../dns/name-table.ts';
+import { toReverseLookupName } from '../../../dns/record-data.ts';
+import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
+import { getOrInsert, memoise } from '../../../lib/core/caches.ts';
+import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import {
   type Cidr,
   cidrContains,
@@ -22,15 +22,15 @@ import {
   type Ip,
   parseIpOrNull,
   toHostCidr,
-} from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { isVmId } from '../../../workloads/vms/vm-registry.js';
+} from '../../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { isVmId } from '../../../workloads/vms/vm-registry.ts';
 import {
   excludeRuledPorts,
   type PublishedPorts,
   type PublishedTarget,
   sharePorts,
-} from '../rules/published-ports.js';
+} from '../rules/published-ports.ts';
 import {
   type AllowRule,
   type AllowRuleIdentity,
@@ -40,8 +40,8 @@ import {
   isNamedEndpoint,
   listRuleNames,
   parseEndpointCidr,
-} from '../rules/rule.js';
-import { followAliases } from './follow-aliases.js';
+} from '../rules/rule.ts';
+import { followAliases } from './follow-aliases.ts';
 
 export interface DnsNameLookup {
   readonly table: Pick<

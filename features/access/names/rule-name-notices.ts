@@ -4,19 +4,19 @@
  */
 
 import * as z from 'zod';
-import { decodeUtf8 } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { isSafeWord } from '../../../lib/core/untrusted-text.js';
-import { RULE_NAME_IGNORED, RULE_NAME_KEPT } from '../problems.js';
+import { decodeUtf8 } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { isSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { RULE_NAME_IGNORED, RULE_NAME_KEPT } from '../problems.ts';
 import {
   formerNameSchema,
   ruleNameSchema,
   savedRecordSchema,
   staticRecordSchema,
-} from '../state.js';
-import { formatDnsCommand } from './target-record-trust.js';
+} from '../state.ts';
+import { formatDnsCommand } from './target-record-trust.ts';
 
 export const NAME_NOTICES_PER_RECORD = 16;
 export const MAX_NAME_HOLDER_CHARS = 100;

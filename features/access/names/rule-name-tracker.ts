@@ -13,32 +13,32 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { isAddressRecord } from '../../../dns/name-entry.js';
-import type { DnsEntryFilter } from '../../../dns/name-registry.js';
-import { DnsNameTable } from '../../../dns/name-table.js';
-import { toReverseLookupName } from '../../../dns/record-data.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.js';
-import { canonicalizeDomainName, stripDnsDomain } from '../../../lib/core/domain-name.js';
-import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { isAddressRecord } from '../../../dns/name-entry.ts';
+import type { DnsEntryFilter } from '../../../dns/name-registry.ts';
+import { DnsNameTable } from '../../../dns/name-table.ts';
+import { toReverseLookupName } from '../../../dns/record-data.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
+import { canonicalizeDomainName, stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import { type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import {
   formatProblem,
   identifyProblem,
   type Problem,
   removeDuplicateProblems,
-} from '../../../lib/core/problem.js';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.js';
-import type { EnforcementContext } from '../context.js';
-import { RULE_NAME_KEPT } from '../problems.js';
-import { NO_PUBLISHED_PORTS, type PublishedPorts } from '../rules/published-ports.js';
+} from '../../../lib/core/problem.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.ts';
+import type { EnforcementContext } from '../context.ts';
+import { RULE_NAME_KEPT } from '../problems.ts';
+import { NO_PUBLISHED_PORTS, type PublishedPorts } from '../rules/published-ports.ts';
 import {
   type AllowRule,
   isNamedEndpoint,
   listRuleNames,
   parseEndpointCidr,
-} from '../rules/rule.js';
+} from '../rules/rule.ts';
 import {
   EMPTY_RULE_NAMES,
   type FormerName,
@@ -46,14 +46,14 @@ import {
   type SavedRecord,
   type StaticRecord,
   savedRecordSchema,
-} from '../state.js';
+} from '../state.ts';
 import {
   describeClosedRecord,
   isClosedEntry,
   isSuperseded,
   toClosedEntry,
-} from './closed-records.js';
-import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.js';
+} from './closed-records.ts';
+import { type LocalNameHolders, LocalNameTracker } from './local-name-tracker.ts';
 import {
   CLOSED_TARGET,
   type DnsNameLookup,
@@ -61,15 +61,15 @@ import {
   OWN_NAME_RANK,
   RuleEvaluator,
   UNTRUSTED_NAME_RANK,
-} from './rule-evaluator.js';
+} from './rule-evaluator.ts';
 import {
   decodeRuleNameNotices,
   describeRuleNameWarning,
   NAME_NOTICES_PER_RECORD,
   type RuleNameNotice,
   type RuleNameWarning,
-} from './rule-name-notices.js';
-import { SourceNameOwners } from './source-name-owners.js';
+} from './rule-name-notices.ts';
+import { SourceNameOwners } from './source-name-owners.ts';
 import {
   formatDnsCommand,
   isSameRecord,
@@ -78,7 +78,7 @@ import {
   SavedRecords,
   toNameEntry,
   toStaticRecord,
-} from './target-record-trust.js';
+} from './target-record-trust.ts';
 
 /** Maximum number of DNS records to save. The same limit applies to the list of deleted records. */
 const MAX_SAVED_RECORDS = 20_000;

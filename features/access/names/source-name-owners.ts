@@ -9,17 +9,17 @@
  * from inheriting the access of a host that was renamed or removed.
  */
 
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { isAddressRecord } from '../../../dns/name-entry.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.js';
-import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.js';
-import { nameSuffixOf } from '../../../lib/core/domain-name.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { RULE_NAME_IGNORED } from '../problems.js';
-import type { RuleNamesState } from '../state.js';
-import { type DnsNameLookup, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { isAddressRecord } from '../../../dns/name-entry.ts';
+import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.ts';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
+import { nameSuffixOf } from '../../../lib/core/domain-name.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { RULE_NAME_IGNORED } from '../problems.ts';
+import type { RuleNamesState } from '../state.ts';
+import { type DnsNameLookup, isDnsNameChosenByVm, type RuleEvaluator } from './rule-evaluator.ts';
 
 const isHostEntry = ({ containerId }: DnsNameEntry): boolean =>
   containerId === HOST_DNS_PSEUDO_CONTAINER_ID;

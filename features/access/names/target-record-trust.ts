@@ -15,16 +15,16 @@
  * passes to closed-records.ts.
  */
 
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.js';
-import { stripDnsDomain } from '../../../lib/core/domain-name.js';
-import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { sh } from '../../../lib/core/shell.js';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.js';
-import type { Mesh } from '../../../mesh/mesh.js';
-import type { AccessContext } from '../context.js';
-import type { SavedRecord, StaticRecord } from '../state.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.ts';
+import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
+import type { Mesh } from '../../../mesh/mesh.ts';
+import type { AccessContext } from '../context.ts';
+import type { SavedRecord, StaticRecord } from '../state.ts';
 
 /** Determines which hosts are trusted to publish DNS records for the targets of access rules. */
 export interface PublisherCheck {

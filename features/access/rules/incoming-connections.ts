@@ -1,8 +1,8 @@
 /** Lists the connections that this host and its workloads have accepted. */
-import { type NetnsManager, runInsideNetns } from '../../../host/linux/netns-manager.js';
-import { readSockets, SocketState } from '../../../lib/core/io/socket-table.js';
-import { readOrNull } from '../../../lib/core/io/tolerant-read.js';
-import type { Ip } from '../../../lib/core/ip.js';
+import { type NetnsManager, runInsideNetns } from '../../../host/linux/netns-manager.ts';
+import { readSockets, SocketState } from '../../../lib/core/io/socket-table.ts';
+import { readOrNull } from '../../../lib/core/io/tolerant-read.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
 
 /**
  * Returns the established connections to listening ports in a network namespace.

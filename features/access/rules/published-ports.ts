@@ -3,15 +3,15 @@
  * unless a rule of its target decides about them. Nothing is stored for this, so it does not matter
  * which came first.
  */
-import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.js';
+import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
 import {
   type Cidr,
   cidrContains,
   type Ip,
   isPrivateAddress,
   parseCidr,
-} from '../../../lib/core/ip.js';
-import { type AllowRule, ANY_SOURCE_KEYWORD, parseEndpointCidr } from './rule.js';
+} from '../../../lib/core/ip.ts';
+import { type AllowRule, ANY_SOURCE_KEYWORD, parseEndpointCidr } from './rule.ts';
 
 export type RulePorts = NonNullable<AllowRule['ports']>;
 

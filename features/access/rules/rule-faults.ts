@@ -2,11 +2,11 @@
  * The reasons why a host does not fully enforce the allow rules. A host publishes only the code.
  * Details, such as the kernel's error message, appear in its own status output.
  */
-import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { parseReasonCode } from '../../../lib/core/untrusted-text.js';
-import type { Mesh } from '../../../mesh/mesh.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { parseReasonCode } from '../../../lib/core/untrusted-text.ts';
+import type { Mesh } from '../../../mesh/mesh.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 
 const RULE_FAULT_TEXTS = {
   kubernetes: 'Kubernetes node',

@@ -3,21 +3,21 @@
  * with the CA key.
  */
 
-import { ROOT_DOMAIN } from '../../../lib/core/domain-name.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { sh } from '../../../lib/core/shell.js';
+import { ROOT_DOMAIN } from '../../../lib/core/domain-name.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { sh } from '../../../lib/core/shell.ts';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
   type PolicyAuthority,
   type PolicyFormat,
   type SavedPolicy,
-} from '../../../mesh/members/enforced-policies.js';
-import { RECORD_UNREADABLE } from '../../../mesh/problems.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import { RULE_UNSIGNED } from '../problems.js';
-import type { AccessState } from '../state.js';
+} from '../../../mesh/members/enforced-policies.ts';
+import { RECORD_UNREADABLE } from '../../../mesh/problems.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import { RULE_UNSIGNED } from '../problems.ts';
+import type { AccessState } from '../state.ts';
 import {
   EVERY_TARGET,
   formatAllowRule,
@@ -25,7 +25,7 @@ import {
   formatRuleFileLine,
   parseCanonicalRule,
   toEnforcedRule,
-} from './rule.js';
+} from './rule.ts';
 
 export interface RuleChange {
   /** The rule's canonical text. */

@@ -4,10 +4,10 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import type { Protocol } from '../../../host/filter/filter-rule.js';
-import { isUnicastNetwork } from '../../../lib/core/cidr-validation.js';
-import { parseHostName, ROOT_DOMAIN, stripDnsDomain } from '../../../lib/core/domain-name.js';
-import { RequestError } from '../../../lib/core/errors.js';
+import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import { isUnicastNetwork } from '../../../lib/core/cidr-validation.ts';
+import { parseHostName, ROOT_DOMAIN, stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   formatCidr,
@@ -16,15 +16,15 @@ import {
   parseCidr,
   parseIpOrNull,
   toHostCidr,
-} from '../../../lib/core/ip.js';
-import { toVisibleText } from '../../../lib/core/pasted-text.js';
-import { sh } from '../../../lib/core/shell.js';
+} from '../../../lib/core/ip.ts';
+import { toVisibleText } from '../../../lib/core/pasted-text.ts';
+import { sh } from '../../../lib/core/shell.ts';
 import {
   escapeUnprintable,
   parseOrNull,
   truncateForErrorMessage,
-} from '../../../lib/core/untrusted-text.js';
-import type { PolicyEntry } from '../../../mesh/members/trust-record.js';
+} from '../../../lib/core/untrusted-text.ts';
+import type { PolicyEntry } from '../../../mesh/members/trust-record.ts';
 
 export const ANY_SOURCE_KEYWORD = 'any';
 export const DENY_ALL_SOURCE_KEYWORD = 'nobody';

@@ -4,15 +4,15 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import type { Protocol } from '../../../host/filter/filter-rule.js';
-import { type PacketFlow, parseFlow } from '../../../host/filter/parse-flow.js';
-import { isFirewallProbePacket } from '../../../host/firewall/probe-packet.js';
-import type { AllowRulesReport } from '../../../lib/api/allow-and-route-endpoints.js';
-import { parseUnicastIpOrNull } from '../../../lib/core/cidr-validation.js';
-import type { DenialCounter } from '../metrics.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
-import { formatAllowCommand } from '../rules/rule.js';
-import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.js';
+import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import { type PacketFlow, parseFlow } from '../../../host/filter/parse-flow.ts';
+import { isFirewallProbePacket } from '../../../host/firewall/probe-packet.ts';
+import type { AllowRulesReport } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { parseUnicastIpOrNull } from '../../../lib/core/cidr-validation.ts';
+import type { DenialCounter } from '../metrics.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import { formatAllowCommand } from '../rules/rule.ts';
+import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.ts';
 
 const MAX_LINES = 20;
 const RETENTION_MS = 3600_000;

@@ -7,19 +7,19 @@ import {
   isVmBridgePort,
   isWeaveBridgePort,
   isWorkloadBridgePort,
-} from '../../../host/linux/interface-names.js';
-import type { LinkState } from '../../../host/linux/link-state.js';
-import { CNI_ATTACHMENT_ID_PREFIX } from '../../../lib/api/cni-endpoint.js';
-import { isContainerId } from '../../../lib/core/containers.js';
-import { type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { WORKLOAD_SETTINGS_LOST } from '../../../workloads/problems.js';
-import { vmIdForMac } from '../../../workloads/vms/vm-registry.js';
-import type { AccessContext, EnforcementContext, WithDns } from '../context.js';
-import type { LocalNameTracker } from '../names/local-name-tracker.js';
-import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.js';
-import type { AllowRuleCompilerInput, BridgePort } from './compile-nft-tables.js';
+} from '../../../host/linux/interface-names.ts';
+import type { LinkState } from '../../../host/linux/link-state.ts';
+import { CNI_ATTACHMENT_ID_PREFIX } from '../../../lib/api/cni-endpoint.ts';
+import { isContainerId } from '../../../lib/core/containers.ts';
+import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { WORKLOAD_SETTINGS_LOST } from '../../../workloads/problems.ts';
+import { vmIdForMac } from '../../../workloads/vms/vm-registry.ts';
+import type { AccessContext, EnforcementContext, WithDns } from '../context.ts';
+import type { LocalNameTracker } from '../names/local-name-tracker.ts';
+import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.ts';
+import type { AllowRuleCompilerInput, BridgePort } from './compile-nft-tables.ts';
 
 /**
  * How long to wait for a new workload's DNS names to be registered. Allow rules refer to workloads

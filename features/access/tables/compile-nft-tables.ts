@@ -15,15 +15,15 @@
  * have its own packets pass as replies.
  */
 
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import {
   DROP_NFLOG_GROUP,
   hashForNftName,
   type RoutedNetwork,
   type Rule,
   renderRule,
-} from '../../../host/filter/filter-rule.js';
-import { CONNECTION_FLAGS, PRIORITY_TAGS, stage, TABLES } from '../../../host/firewall/layout.js';
+} from '../../../host/filter/filter-rule.ts';
+import { CONNECTION_FLAGS, PRIORITY_TAGS, stage, TABLES } from '../../../host/firewall/layout.ts';
 import {
   HAS_STACKED_PRIORITY_TAG,
   IIF,
@@ -32,15 +32,15 @@ import {
   type NftTableSpec,
   OIF,
   toIndexKey,
-} from '../../../host/firewall/nft-table-spec.js';
-import { drop, fromLocalBridge, PRIORITY_IS } from '../../../host/firewall/rule-syntax.js';
-import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
+} from '../../../host/firewall/nft-table-spec.ts';
+import { drop, fromLocalBridge, PRIORITY_IS } from '../../../host/firewall/rule-syntax.ts';
+import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.ts';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../../lib/api/host-resource-names.js';
-import { getOrInsert } from '../../../lib/core/caches.js';
-import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { getOrInsert } from '../../../lib/core/caches.ts';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -48,22 +48,22 @@ import {
   formatCidr,
   type Ip,
   ipFamily,
-} from '../../../lib/core/ip.js';
-import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.js';
-import { isStaticEntry } from '../names/target-record-trust.js';
-import type { PublishedTarget } from '../rules/published-ports.js';
+} from '../../../lib/core/ip.ts';
+import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.ts';
+import { isStaticEntry } from '../names/target-record-trust.ts';
+import type { PublishedTarget } from '../rules/published-ports.ts';
 import {
   type AllowRule,
   type AllowRuleIdentity,
   ANY_SOURCE_KEYWORD,
   formatPortRange,
   isNamedEndpoint,
-} from '../rules/rule.js';
-import { buildDnsException, DNS_ADDRESS_SET, type DnsPorts } from './dns-exception-rules.js';
+} from '../rules/rule.ts';
+import { buildDnsException, DNS_ADDRESS_SET, type DnsPorts } from './dns-exception-rules.ts';
 import {
   compileLanAntiSpoofingRules,
   type LanAntiSpoofingRules,
-} from './lan-anti-spoofing-rules.js';
+} from './lan-anti-spoofing-rules.ts';
 
 /** The log prefix for packets with a spoofed source address. */
 export const SPOOFED_LOG_PREFIX = 'forged';

@@ -4,9 +4,9 @@
  * therefore tagged for the router (host/firewall/dns-redirect-rules.ts), and is dropped if it ends
  * up anywhere else, as it would while the router is stopped, or within an older flow.
  */
-import { ROUTER_DNS_DSCP } from '../../../host/firewall/layout.js';
-import type { NftChains } from '../../../host/firewall/nft-table-spec.js';
-import { drop, fromLocalBridge } from '../../../host/firewall/rule-syntax.js';
+import { ROUTER_DNS_DSCP } from '../../../host/firewall/layout.ts';
+import type { NftChains } from '../../../host/firewall/nft-table-spec.ts';
+import { drop, fromLocalBridge } from '../../../host/firewall/rule-syntax.ts';
 
 /** The prefix of the sets with the overlay addresses of the router's DNS server. */
 export const DNS_ADDRESS_SET = 'dns';

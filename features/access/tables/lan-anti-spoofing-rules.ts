@@ -6,10 +6,10 @@
  * the LAN's gateways. Other LANs are not checked, so they add no per-packet cost.
  */
 
-import type { RoutedNetwork } from '../../../host/filter/filter-rule.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../../lib/api/host-resource-names.js';
-import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
+import type { RoutedNetwork } from '../../../host/filter/filter-rule.ts';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../../lib/api/host-resource-names.ts';
+import { cidrContains, cidrsOverlap, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 
 export interface LanAntiSpoofingRules {
   /** nftables expressions that match source addresses in the LANs that need spoofing protection. */

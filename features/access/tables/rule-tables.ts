@@ -3,38 +3,38 @@
  * br_netfilter, conntrack, and the log of dropped packets. It exists only while there is a rule.
  */
 
-import { BridgeNetfilter } from '../../../host/bridge/bridge-netfilter.js';
-import { isDetachedWorkloadPort } from '../../../host/bridge/bridge-plan.js';
-import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.js';
-import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.js';
-import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.js';
-import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.js';
-import { listLanBridges } from '../../../host/firewall/link-roles.js';
-import { isWorkloadBridgePort } from '../../../host/linux/interface-names.js';
-import type { LinkState } from '../../../host/linux/link-state.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { cidrContains, type Ip } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { vmIdForMac } from '../../../workloads/vms/vm-registry.js';
+import { BridgeNetfilter } from '../../../host/bridge/bridge-netfilter.ts';
+import { isDetachedWorkloadPort } from '../../../host/bridge/bridge-plan.ts';
+import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.ts';
+import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.ts';
+import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.ts';
+import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.ts';
+import { listLanBridges } from '../../../host/firewall/link-roles.ts';
+import { isWorkloadBridgePort } from '../../../host/linux/interface-names.ts';
+import type { LinkState } from '../../../host/linux/link-state.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { cidrContains, type Ip } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { vmIdForMac } from '../../../workloads/vms/vm-registry.ts';
 import {
   type AccessContext,
   type EnforcementContext,
   getHostIdentity,
   listHostAddresses,
   type WithDns,
-} from '../context.js';
-import type { RuleEvaluator } from '../names/rule-evaluator.js';
-import type { RuleNameTracker } from '../names/rule-name-tracker.js';
-import type { AllowRule } from '../rules/rule.js';
-import type { RuleFault } from '../rules/rule-faults.js';
-import type { BlockedFlowHistory } from './blocked-flow-history.js';
-import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.js';
+} from '../context.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import type { RuleNameTracker } from '../names/rule-name-tracker.ts';
+import type { AllowRule } from '../rules/rule.ts';
+import type { RuleFault } from '../rules/rule-faults.ts';
+import type { BlockedFlowHistory } from './blocked-flow-history.ts';
+import { BridgePortTracker, toAddresses, workloadId } from './bridge-port-tracker.ts';
 import {
   type AllowRuleCompilerInput,
   type BridgePort,
   compileAllowTables,
   listProtectedTargets,
-} from './compile-nft-tables.js';
+} from './compile-nft-tables.ts';
 
 export class RuleTables {
   readonly #context: EnforcementContext;

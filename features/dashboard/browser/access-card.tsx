@@ -1,8 +1,8 @@
 /** Shows together everything that decides who can reach what, and what has been refused. */
-import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import type { Place, PlacementReport } from '../../../lib/api/placement-endpoints.js';
-import { Card, HostButton } from './controls.js';
-import { headingRow, Table, type TableCardProps } from './table.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.ts';
+import type { Place, PlacementReport } from '../../../lib/api/placement-endpoints.ts';
+import { Card, HostButton } from './controls.tsx';
+import { headingRow, Table, type TableCardProps } from './table.tsx';
 
 export function AccessCard(props: TableCardProps) {
   const { hosts, rules, placements, publications, denied } = props.network;

@@ -5,16 +5,16 @@
 
 import { render } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { AccessCard } from './access-card.js';
-import { Card, Command, CopyButton, ToggleHost } from './controls.js';
-import { useRetainedFocus } from './hooks.js';
-import { HostDetails } from './host-details.js';
-import { HostTable } from './host-table.js';
-import { MAX_HOSTS_ON_NETWORK_MAP, NetworkMap } from './network-map.js';
-import { RttMatrix } from './rtt-matrix.js';
-import { createSearch, type Search } from './search.js';
-import { Facts, Headline, ProblemList } from './summary.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.ts';
+import { AccessCard } from './access-card.tsx';
+import { Card, Command, CopyButton, ToggleHost } from './controls.tsx';
+import { useRetainedFocus } from './hooks.ts';
+import { HostDetails } from './host-details.tsx';
+import { HostTable } from './host-table.tsx';
+import { MAX_HOSTS_ON_NETWORK_MAP, NetworkMap } from './network-map.tsx';
+import { RttMatrix } from './rtt-matrix.tsx';
+import { createSearch, type Search } from './search.ts';
+import { Facts, Headline, ProblemList } from './summary.tsx';
 import {
   DockerNetworkTable,
   DropTable,
@@ -23,8 +23,8 @@ import {
   MulticastTable,
   RouteTable,
   WorkloadTable,
-} from './tables.js';
-import { hostId, type NetworkStatus, useNetwork } from './use-network-status.js';
+} from './tables.tsx';
+import { hostId, type NetworkStatus, useNetwork } from './use-network-status.ts';
 
 function App() {
   const { network, isStale } = useNetwork();

@@ -1,7 +1,7 @@
 /** The small components that several parts of the dashboard use: cards, buttons and icons. */
 import { type ComponentChildren, createContext } from 'preact';
 import { useContext, useId, useState } from 'preact/hooks';
-import type { HealthLevel, HostStatusSummary } from '../../../lib/api/network-overview.js';
+import type { HealthLevel, HostStatusSummary } from '../../../lib/api/network-overview.ts';
 
 /** Provides the function that selects a host, or deselects it if it is already selected. */
 export const ToggleHost = createContext<(host: HostStatusSummary) => void>(() => {});

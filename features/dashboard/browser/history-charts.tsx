@@ -4,9 +4,9 @@
  */
 import { useLayoutEffect, useMemo, useRef } from 'preact/hooks';
 import uPlot from 'uplot';
-import type { HostConnectionHistory } from '../../../lib/api/network-overview.js';
-import { formatBitRate, formatLatency } from '../../../lib/api/overview-format.js';
-import { type Palette, usePalette, useWidth } from './hooks.js';
+import type { HostConnectionHistory } from '../../../lib/api/network-overview.ts';
+import { formatBitRate, formatLatency } from '../../../lib/api/overview-format.ts';
+import { type Palette, usePalette, useWidth } from './hooks.ts';
 
 /** One value per minute, or null for a minute without data. */
 type Values = readonly (number | null)[];

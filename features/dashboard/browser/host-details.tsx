@@ -1,12 +1,12 @@
 /** The details of the selected host. */
 import { type ComponentChildren, Fragment } from 'preact';
-import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { formatBitRate, formatHostState } from '../../../lib/api/overview-format.js';
-import { formatDuration } from '../../../lib/core/duration.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { CopyButton } from './controls.js';
-import { HistoryCharts } from './history-charts.js';
-import { formatHostCount, type NetworkStatus, versionOf } from './use-network-status.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.ts';
+import { formatBitRate, formatHostState } from '../../../lib/api/overview-format.ts';
+import { formatDuration } from '../../../lib/core/duration.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import { CopyButton } from './controls.tsx';
+import { HistoryCharts } from './history-charts.tsx';
+import { formatHostCount, type NetworkStatus, versionOf } from './use-network-status.ts';
 
 const MAX_WORKLOADS = 25;
 

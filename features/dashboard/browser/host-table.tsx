@@ -1,12 +1,12 @@
 /** The table of hosts, in which the hosts that need attention come first. */
 
-import { HEALTH_LEVELS, type HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { formatBitRate, formatHostState, formatLatency } from '../../../lib/api/overview-format.js';
-import { formatDuration } from '../../../lib/core/duration.js';
-import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
-import { Sparkline } from './history-charts.js';
-import { Table, type TableCardProps } from './table.js';
-import { hasRecovered, hostId, type NetworkStatus, versionOf } from './use-network-status.js';
+import { HEALTH_LEVELS, type HostStatusSummary } from '../../../lib/api/network-overview.ts';
+import { formatBitRate, formatHostState, formatLatency } from '../../../lib/api/overview-format.ts';
+import { formatDuration } from '../../../lib/core/duration.ts';
+import { Card, CopyButton, HostButton, StatusIcon } from './controls.tsx';
+import { Sparkline } from './history-charts.tsx';
+import { Table, type TableCardProps } from './table.tsx';
+import { hasRecovered, hostId, type NetworkStatus, versionOf } from './use-network-status.ts';
 
 /** A lower rate would be shown as 0.0 kbit/s. */
 const MIN_SHOWN_BITS_PER_SECOND = 100;

@@ -1,7 +1,7 @@
 /** Draws the map's lines, and their legend. */
-import { OverviewLinkState } from '../../../lib/api/network-overview.js';
-import { formatBitRate } from '../../../lib/api/overview-format.js';
-import type { NetworkStatus } from './use-network-status.js';
+import { OverviewLinkState } from '../../../lib/api/network-overview.ts';
+import { formatBitRate } from '../../../lib/api/overview-format.ts';
+import type { NetworkStatus } from './use-network-status.ts';
 
 /** Coordinates in pixels, relative to the centre of the map. */
 export interface Point {

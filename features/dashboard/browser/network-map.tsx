@@ -3,13 +3,13 @@
  * The local host is at the top, and the labels are outside the circle.
  */
 import { useContext, useRef } from 'preact/hooks';
-import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
-import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
-import { StatusMarker, ToggleHost } from './controls.js';
-import { useWidth } from './hooks.js';
-import { Legend, Links, type Point } from './map-links.js';
-import { measureText, truncateToWidth } from './text-width.js';
-import { hostId, type NetworkStatus } from './use-network-status.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.ts';
+import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.ts';
+import { StatusMarker, ToggleHost } from './controls.tsx';
+import { useWidth } from './hooks.ts';
+import { Legend, Links, type Point } from './map-links.tsx';
+import { measureText, truncateToWidth } from './text-width.ts';
+import { hostId, type NetworkStatus } from './use-network-status.ts';
 
 interface MapHostPosition extends Point {
   /** The position of the host's label, relative to the host. */

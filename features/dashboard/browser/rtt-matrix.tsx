@@ -5,14 +5,14 @@
  */
 
 import { useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
-import { OverviewLinkState } from '../../../lib/api/network-overview.js';
-import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.js';
-import { sh } from '../../../lib/core/shell.js';
-import { Command } from './controls.js';
-import { type Palette, usePalette, useWidth } from './hooks.js';
-import type { DiagramProps } from './network-map.js';
-import { truncateToWidth } from './text-width.js';
-import { hostId, type NetworkStatus } from './use-network-status.js';
+import { OverviewLinkState } from '../../../lib/api/network-overview.ts';
+import { formatLatency, HOST_STATE_LABELS } from '../../../lib/api/overview-format.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { Command } from './controls.tsx';
+import { type Palette, usePalette, useWidth } from './hooks.ts';
+import type { DiagramProps } from './network-map.tsx';
+import { truncateToWidth } from './text-width.ts';
+import { hostId, type NetworkStatus } from './use-network-status.ts';
 
 /**
  * The largest network in which the matrix labels every host. In larger networks, it labels only the

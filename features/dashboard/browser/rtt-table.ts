@@ -2,7 +2,7 @@
  * Combines the RTTs measured by this router with the RTTs published by other hosts, and identifies
  * slow hosts.
  */
-import type { HostStatusSummary } from '../../../lib/api/network-overview.js';
+import type { HostStatusSummary } from '../../../lib/api/network-overview.ts';
 
 /**
  * The thresholds for marking a host as slow. They apply to the host's median RTT to all other

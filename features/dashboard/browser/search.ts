@@ -1,5 +1,5 @@
 /** Matches the text in the search box against hosts and table rows. */
-import type { NetworkOverview, WorkloadSummary } from '../../../lib/api/network-overview.js';
+import type { NetworkOverview, WorkloadSummary } from '../../../lib/api/network-overview.ts';
 
 export interface Search {
   /** Returns whether any of the texts contains the query, ignoring case. */

@@ -1,16 +1,16 @@
 /** The top of the dashboard: the headline, the network's key figures and the list of problems. */
 import { useLayoutEffect } from 'preact/hooks';
-import type { HostStatusSummary, OverviewProblem } from '../../../lib/api/network-overview.js';
-import { formatHostList, formatLatency } from '../../../lib/api/overview-format.js';
-import { splitAtQuotedCommands, splitFixAtCommands } from '../../../lib/api/split-at-commands.js';
-import { Command, HostButton, StatusIcon } from './controls.js';
+import type { HostStatusSummary, OverviewProblem } from '../../../lib/api/network-overview.ts';
+import { formatHostList, formatLatency } from '../../../lib/api/overview-format.ts';
+import { splitAtQuotedCommands, splitFixAtCommands } from '../../../lib/api/split-at-commands.ts';
+import { Command, HostButton, StatusIcon } from './controls.tsx';
 import {
   countVersions,
   formatHostCount,
   hasRecovered,
   hostId,
   type NetworkStatus,
-} from './use-network-status.js';
+} from './use-network-status.ts';
 
 /** Maximum number of entries in the problem list. */
 const MAX_PROBLEMS = 6;

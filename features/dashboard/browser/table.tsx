@@ -2,8 +2,8 @@
 
 import type { VNode } from 'preact';
 import { useState } from 'preact/hooks';
-import type { Search } from './search.js';
-import type { NetworkStatus } from './use-network-status.js';
+import type { Search } from './search.ts';
+import type { NetworkStatus } from './use-network-status.ts';
 
 /** Tables with more rows than this are truncated until the user clicks "Show all". */
 const MAX_ROWS = 40;

@@ -1,12 +1,12 @@
 /** The tables of workloads, networks, routes, flows, multicast groups, drops and events. */
 
-import type { HealthLevel, WorkloadState } from '../../../lib/api/network-overview.js';
-import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { Card, CopyButton, HostButton, StatusIcon } from './controls.js';
-import { searchTermsOf } from './search.js';
-import { headingRow, Table, type TableCardProps } from './table.js';
-import type { NetworkStatus } from './use-network-status.js';
+import type { HealthLevel, WorkloadState } from '../../../lib/api/network-overview.ts';
+import { formatBitRate, formatEvent } from '../../../lib/api/overview-format.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import { Card, CopyButton, HostButton, StatusIcon } from './controls.tsx';
+import { searchTermsOf } from './search.ts';
+import { headingRow, Table, type TableCardProps } from './table.tsx';
+import type { NetworkStatus } from './use-network-status.ts';
 
 const MAX_EVENTS = 8;
 /** Maximum number of names in a cell. A search for a network lists all of its containers. */

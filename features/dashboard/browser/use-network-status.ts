@@ -6,9 +6,9 @@ import {
   type NetworkHistory,
   type NetworkOverview,
   OverviewEndpoints,
-} from '../../../lib/api/network-overview.js';
-import type { GetEndpoint } from '../../../lib/core/http/json-endpoint.js';
-import { RttTable } from './rtt-table.js';
+} from '../../../lib/api/network-overview.ts';
+import type { GetEndpoint } from '../../../lib/core/http/json-endpoint.ts';
+import { RttTable } from './rtt-table.ts';
 
 const INTERVAL_MS = 3_000;
 const HIDDEN_INTERVAL_MS = 30_000;

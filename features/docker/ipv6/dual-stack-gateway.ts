@@ -3,12 +3,12 @@
  * in both families, as on its own bridges. Other hosts keep Docker's default, because a bridge with
  * IPv6 turns on the host's IPv6 forwarding.
  */
-import { DOCKER_GATEWAY_BRIDGE, formatGatewayCommand } from '../../../lib/core/docker-gateway.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { isIpv6 } from '../../../lib/core/ip.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import type { DockerContext } from '../context.js';
-import type { DockerNetwork } from '../engine-client.js';
+import { DOCKER_GATEWAY_BRIDGE, formatGatewayCommand } from '../../../lib/core/docker-gateway.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { isIpv6 } from '../../../lib/core/ip.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import type { DockerContext } from '../context.ts';
+import type { DockerNetwork } from '../engine-client.ts';
 
 export class DualStackGateway {
   readonly #context: DockerContext;

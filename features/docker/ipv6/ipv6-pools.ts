@@ -7,8 +7,8 @@
  * for the IPv4 address first. Source: libnetwork, `CreateEndpoint` and `assignAddress`.
  */
 import { randomBytes } from 'node:crypto';
-import { explainUnusableIpv6 } from '../../../lib/core/docker-ipv6-subnets.js';
-import { RequestError } from '../../../lib/core/errors.js';
+import { explainUnusableIpv6 } from '../../../lib/core/docker-ipv6-subnets.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,9 +23,9 @@ import {
   parseCidr,
   parseIp,
   toHostCidr,
-} from '../../../lib/core/ip.js';
-import { findTokenInGateway } from '../address-pool.js';
-import { type DockerContext, isOpen } from '../context.js';
+} from '../../../lib/core/ip.ts';
+import { findTokenInGateway } from '../address-pool.ts';
+import { type DockerContext, isOpen } from '../context.ts';
 
 const POOL_ID = /^weave6-([\da-f:/]+)-([\da-f:/]+)$/;
 /** Placeholders come from the discard prefix of RFC 6666, so they match no client. */

@@ -6,10 +6,10 @@
  *
  * A packet that DNAT has translated is forwarded, so only the proxy's packets reach the input hook.
  */
-import { rejectUncounted } from '../../../host/firewall/rule-syntax.js';
-import { parseIpOrNull } from '../../../lib/core/ip.js';
-import type { HostPort } from '../engine-client.js';
-import { isForIpv6, type PublishedPorts } from '../state.js';
+import { rejectUncounted } from '../../../host/firewall/rule-syntax.ts';
+import { parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { HostPort } from '../engine-client.ts';
+import { isForIpv6, type PublishedPorts } from '../state.ts';
 
 /** Returns the TCP and UDP ports that other machines can reach, with consecutive ports merged. */
 export function toPublishedPorts(ports: readonly HostPort[]): PublishedPorts[] {

@@ -10,17 +10,17 @@
  * Source: spec/weave-net-2/docker.md 3.
  */
 
-import { errorText } from '../../../lib/core/errors.js';
-import { fixByCommand, type Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import { fixByCommand, type Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
-} from '../../../workloads/registry/workload-registry.js';
-import type { DockerContext } from '../context.js';
-import type { DockerContainerConfig } from '../engine-client.js';
-import { LEGACY_ROUTER_RESTARTS } from '../problems.js';
+} from '../../../workloads/registry/workload-registry.ts';
+import type { DockerContext } from '../context.ts';
+import type { DockerContainerConfig } from '../engine-client.ts';
+import { LEGACY_ROUTER_RESTARTS } from '../problems.ts';
 
 const ROUTER_ENTRY_POINT = '/home/weave/weaver';
 const WAIT_ENTRY_POINT = '/w/w';

@@ -5,12 +5,12 @@
  * overlapping subnets, and `weave` normally covers the whole range. Each address is still unique,
  * because it stands for the allocated address at the same offset: 10.53.4.7 for 10.37.4.7.
  */
-import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.js';
-import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { AddressPool } from '../address-pool.js';
-import type { SubnetClaim } from '../network-directory.js';
+import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.ts';
+import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { AddressPool } from '../address-pool.ts';
+import type { SubnetClaim } from '../network-directory.ts';
 
 const RANGE_PREFIX_LENGTH = 12;
 /**

@@ -15,19 +15,19 @@
  * addresses.
  */
 
-import { hashForNftName } from '../../../host/filter/filter-rule.js';
-import { MARKS, stage, TABLES } from '../../../host/firewall/layout.js';
-import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { drop, dropUncounted } from '../../../host/firewall/rule-syntax.js';
+import { hashForNftName } from '../../../host/filter/filter-rule.ts';
+import { MARKS, stage, TABLES } from '../../../host/firewall/layout.ts';
+import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import { drop, dropUncounted } from '../../../host/firewall/rule-syntax.ts';
 import {
   DOCKER_VETH_NAME_PREFIXES,
   OVERLAY_INTERFACE_GROUP,
-} from '../../../host/linux/interface-names.js';
-import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../../lib/api/host-resource-names.js';
-import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.js';
-import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from '../container-macs.js';
-import type { NetworkKind } from '../network-entry.js';
-import { AUTOMATIC_RANGES } from './automatic-subnets.js';
+} from '../../../host/linux/interface-names.ts';
+import { OVERLAY_INTERFACE_NAME_PREFIX } from '../../../lib/api/host-resource-names.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../../lib/core/ip.ts';
+import { EXPLICIT_MACS, formatMacRange, type NetworkIdentity } from '../container-macs.ts';
+import type { NetworkKind } from '../network-entry.ts';
+import { AUTOMATIC_RANGES } from './automatic-subnets.ts';
 
 const [ISOLATION_TABLE] = TABLES.dockerNetworks;
 

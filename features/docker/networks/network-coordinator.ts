@@ -8,17 +8,17 @@
 
 import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
-import { toReverseLookupName } from '../../../dns/record-data.js';
-import type { BootProtection } from '../../../host/boot/boot-rules.js';
-import { TABLES } from '../../../host/firewall/layout.js';
-import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
-import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
-import { parseComposeProject } from '../../../lib/core/compose-labels.js';
-import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { formatGrantCommand, networkSubject } from '../../../lib/core/grant.js';
+import { toReverseLookupName } from '../../../dns/record-data.ts';
+import type { BootProtection } from '../../../host/boot/boot-rules.ts';
+import { TABLES } from '../../../host/firewall/layout.ts';
+import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
+import { parseComposeProject } from '../../../lib/core/compose-labels.ts';
+import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { formatGrantCommand, networkSubject } from '../../../lib/core/grant.ts';
 import {
   type Cidr,
   cidrContains,
@@ -26,19 +26,19 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
-} from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { type DockerContext, getNetworkKind, isOpen } from '../context.js';
-import { type DockerLease, listLeasedCidrs } from '../leases.js';
-import { createNoSubnetError, createSubnetTakenError } from '../network-advice.js';
-import { explainConflict, findConflicts, findOverlapping } from '../network-conflicts.js';
-import { NetworkDirectory, type SubnetClaim } from '../network-directory.js';
-import type { NetworkEntry } from '../network-entry.js';
-import { DOCKER_NETWORK_CONFLICT } from '../problems.js';
-import { getEndpointHostVethName } from '../veth-manager.js';
-import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.js';
-import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './isolation-rules.js';
+} from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { type DockerContext, getNetworkKind, isOpen } from '../context.ts';
+import { type DockerLease, listLeasedCidrs } from '../leases.ts';
+import { createNoSubnetError, createSubnetTakenError } from '../network-advice.ts';
+import { explainConflict, findConflicts, findOverlapping } from '../network-conflicts.ts';
+import { NetworkDirectory, type SubnetClaim } from '../network-directory.ts';
+import type { NetworkEntry } from '../network-entry.ts';
+import { DOCKER_NETWORK_CONFLICT } from '../problems.ts';
+import { getEndpointHostVethName } from '../veth-manager.ts';
+import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subnets.ts';
+import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './isolation-rules.ts';
 
 const SYNC_POLL_MS = 50;
 /** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */

@@ -7,35 +7,35 @@
  */
 
 import { basename } from 'node:path/posix';
-import { TABLES } from '../../../host/firewall/layout.js';
-import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.js';
-import type { LinkState } from '../../../host/linux/link-state.js';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
-import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.js';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { waitAtMost } from '../../../lib/core/io/waiting.js';
-import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { toIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
+import { TABLES } from '../../../host/firewall/layout.ts';
+import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.ts';
+import type { LinkState } from '../../../host/linux/link-state.ts';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
+import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.ts';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { waitAtMost } from '../../../lib/core/io/waiting.ts';
+import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { toIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { PROTECTION_FAILED } from '../../../lib/core/problems.ts';
 import {
   ARP_FRAME_BYTES,
   getInterfaceMac,
   writeArpRequest,
-} from '../../../lib/sys/ethernet/arp.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { type DockerContext, isOpen } from '../context.js';
-import type { DockerNetwork } from '../engine-client.js';
-import { buildProxyRules } from '../ipv6/published-ports.js';
-import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.js';
+} from '../../../lib/sys/ethernet/arp.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { type DockerContext, isOpen } from '../context.ts';
+import type { DockerNetwork } from '../engine-client.ts';
+import { buildProxyRules } from '../ipv6/published-ports.ts';
+import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.ts';
 import {
   buildBindingTables,
   type GatewayBridge,
   type PortAddresses,
-} from './port-binding-rules.js';
+} from './port-binding-rules.ts';
 
 interface GatewayEndpoint {
   readonly addresses: PortAddresses;

@@ -9,11 +9,11 @@
  * cannot send ARP from the bridge's subnet.
  */
 
-import { stage, TABLES } from '../../../host/firewall/layout.js';
-import type { NftChainSpec, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.js';
-import { drop } from '../../../host/firewall/rule-syntax.js';
-import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
+import { stage, TABLES } from '../../../host/firewall/layout.ts';
+import type { NftChainSpec, NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import { deriveLinkLocalAddress } from '../../../host/firewall/port-security-set-elements.ts';
+import { drop } from '../../../host/firewall/rule-syntax.ts';
+import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.ts';
 import {
   type Cidr,
   formatCidr,
@@ -21,8 +21,8 @@ import {
   ipBytes,
   ipFromBytes,
   networkOf,
-} from '../../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../../lib/core/mac.js';
+} from '../../../lib/core/ip.ts';
+import { formatMac, type Mac } from '../../../lib/core/mac.ts';
 
 export interface PortAddresses {
   readonly mac: Mac;

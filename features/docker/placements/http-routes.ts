@@ -1,8 +1,8 @@
 /** Defines the HTTP API route for `weave compose`. */
 import * as z from 'zod';
-import { PLACEMENT_ENDPOINT, type PlacementRequest } from '../../../lib/api/placement-endpoints.js';
-import { createPostRoute, type Route } from '../../../lib/core/http/io/route-helpers.js';
-import { appliedPlacementSchema, placesSchema } from '../state.js';
+import { PLACEMENT_ENDPOINT, type PlacementRequest } from '../../../lib/api/placement-endpoints.ts';
+import { createPostRoute, type Route } from '../../../lib/core/http/io/route-helpers.ts';
+import { appliedPlacementSchema, placesSchema } from '../state.ts';
 
 const request = z.strictObject({
   project: z.string().regex(/^[\w-]{1,63}$/),

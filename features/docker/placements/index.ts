@@ -1,7 +1,7 @@
 /** What other features may know about placements, even on a host without a container engine. */
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { readSignedPlacements } from './signed-placements.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { readSignedPlacements } from './signed-placements.ts';
 
 /** Lists the DNS name, without the domain, of each placed service on each of its hosts. */
 export const listPlacedNames = (members: NetworkMembership): { name: string; host: PeerName }[] =>

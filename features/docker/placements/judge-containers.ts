@@ -2,9 +2,9 @@
  * Decides what a placement means for each local container. A project's name proves nothing, because
  * Compose takes it from the directory, and many directories are called `docker`.
  */
-import type { ComposeReplica } from '../../../lib/core/compose-labels.js';
-import type { ListedContainer } from '../engine-client.js';
-import type { PlacementBook } from './placement-book.js';
+import type { ComposeReplica } from '../../../lib/core/compose-labels.ts';
+import type { ListedContainer } from '../engine-client.ts';
+import type { PlacementBook } from './placement-book.ts';
 
 /** A network with a Compose project's label, which is either the plugin's or a bridge. */
 export interface ComposeNetwork {

@@ -8,15 +8,15 @@ import type {
   HeldNetwork,
   Place,
   PlacementReport,
-} from '../../../lib/api/placement-endpoints.js';
-import type { ComposeReplica } from '../../../lib/core/compose-labels.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
-import { isRevokedStatus } from '../../../lib/health/connection-problems.js';
-import type { DockerContext } from '../context.js';
-import { ProjectDirectory } from './project-directory.js';
-import { planPlacement, readSignedPlacements, type ServicesByHost } from './signed-placements.js';
+} from '../../../lib/api/placement-endpoints.ts';
+import type { ComposeReplica } from '../../../lib/core/compose-labels.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
+import { isRevokedStatus } from '../../../lib/health/connection-problems.ts';
+import type { DockerContext } from '../context.ts';
+import { ProjectDirectory } from './project-directory.ts';
+import { planPlacement, readSignedPlacements, type ServicesByHost } from './signed-placements.ts';
 
 export type ServiceId = Pick<ComposeReplica, 'project' | 'service'>;
 

@@ -2,24 +2,24 @@
  * Keeps a Compose service from running here if it is placed on another host. It only reports any
  * other container. See "Placements" in ../README.md.
  */
-import { IDLE_SETTINGS, SETTINGS_LABEL } from '../../../lib/api/placement-endpoints.js';
-import { parseComposeProject } from '../../../lib/core/compose-labels.js';
-import { errorFields, RequestError } from '../../../lib/core/errors.js';
-import { singleFlight } from '../../../lib/core/io/waiting.js';
-import { type DockerContext, isWatched } from '../context.js';
-import { deferStart } from '../deferred-starts.js';
-import type { ListedContainer } from '../engine-client.js';
-import { toPublishedName } from '../network-entry.js';
-import { type LeaseOwnerContainer, SERVICE_NAME } from '../state.js';
+import { IDLE_SETTINGS, SETTINGS_LABEL } from '../../../lib/api/placement-endpoints.ts';
+import { parseComposeProject } from '../../../lib/core/compose-labels.ts';
+import { errorFields, RequestError } from '../../../lib/core/errors.ts';
+import { singleFlight } from '../../../lib/core/io/waiting.ts';
+import { type DockerContext, isWatched } from '../context.ts';
+import { deferStart } from '../deferred-starts.ts';
+import type { ListedContainer } from '../engine-client.ts';
+import { toPublishedName } from '../network-entry.ts';
+import { type LeaseOwnerContainer, SERVICE_NAME } from '../state.ts';
 import {
   type ComposeNetwork,
   isAlive,
   type JudgedContainer,
   judgeContainers,
-} from './judge-containers.js';
-import type { PlacementBook } from './placement-book.js';
-import { explainPlacement, findLocalProblems, findRemoteProblems } from './placement-problems.js';
-import { RestartPolicies } from './restart-policies.js';
+} from './judge-containers.ts';
+import type { PlacementBook } from './placement-book.ts';
+import { explainPlacement, findLocalProblems, findRemoteProblems } from './placement-problems.ts';
+import { RestartPolicies } from './restart-policies.ts';
 
 export class PlacementGuard {
   /** Reads the engines' state. Call this when a container or a placement has changed. */

@@ -1,12 +1,12 @@
 /** Reports what differs from the placements, on this host and on the others. */
-import { formatPlaces } from '../../../lib/api/placement-endpoints.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
-import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.js';
-import type { DockerContext } from '../context.js';
-import { type ComposeNetwork, isAlive, type JudgedContainer } from './judge-containers.js';
-import type { PlacementBook, ServiceId } from './placement-book.js';
+import { formatPlaces } from '../../../lib/api/placement-endpoints.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { COMPOSE_SERVICE_SPLIT } from '../../../workloads/problems.ts';
+import type { DockerContext } from '../context.ts';
+import { type ComposeNetwork, isAlive, type JudgedContainer } from './judge-containers.ts';
+import type { PlacementBook, ServiceId } from './placement-book.ts';
 
 const IN_DIRECTORY = "in the project's directory";
 const APPLY = `run 'weave compose' ${IN_DIRECTORY}, and then the command that it prints`;

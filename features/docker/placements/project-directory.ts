@@ -3,13 +3,13 @@
  * includes the services that are only on Docker's own networks. Source: spec/protocol.md 8.2.
  */
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
-import type { RecordStore } from '../../../mesh/records/record-store.js';
-import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.js';
-import { SERVICE_NAME } from '../state.js';
+import { decodeUtf8, encodeUtf8, equalBytes } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
+import type { RecordStore } from '../../../mesh/records/record-store.ts';
+import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.ts';
+import { SERVICE_NAME } from '../state.ts';
 
 const services = z.array(z.string().regex(SERVICE_NAME));
 const copies = z.array(

@@ -3,19 +3,19 @@
  * Docker starts, it would start a stopped container whose policy is `always` or `on-failure`.
  * Source: Docker, daemon/daemon.go and restartmanager.go.
  */
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { JournalledFile } from '../../../lib/core/io/journalled-file.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import { sh } from '../../../lib/core/shell.js';
-import type { DockerContext } from '../context.js';
-import { DockerEngineClient } from '../engine-client.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { JournalledFile } from '../../../lib/core/io/journalled-file.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import type { DockerContext } from '../context.ts';
+import { DockerEngineClient } from '../engine-client.ts';
 import {
   type LeaseOwnerContainer,
   type SuspendedPolicy,
   suspendedPoliciesSchema,
-} from '../state.js';
+} from '../state.ts';
 
 type Engines = Pick<DockerEngineClient, 'restartPolicy' | 'setRestartPolicy'>;
 type Context = Pick<DockerContext, 'saved'> & { readonly engines: Engines };

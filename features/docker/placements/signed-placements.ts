@@ -6,10 +6,10 @@
  * Only the highest revision of a project counts. Otherwise, two admins that moved a database
  * concurrently would leave it on both hosts. Source: spec/protocol.md 5.2.
  */
-import { getOrInsert } from '../../../lib/core/caches.js';
-import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { hostHolder } from '../../../mesh/members/grants.js';
-import type { NetworkMembership, PolicyChange } from '../../../mesh/members/network-membership.js';
+import { getOrInsert } from '../../../lib/core/caches.ts';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { hostHolder } from '../../../mesh/members/grants.ts';
+import type { NetworkMembership, PolicyChange } from '../../../mesh/members/network-membership.ts';
 
 export type ServicesByHost = ReadonlyMap<PeerName, readonly string[]>;
 

@@ -3,19 +3,19 @@
  * queries on to Docker's resolver, which knows the container's other networks and upstream servers.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { DnsQueryClient, DnsServer } from '../../../dns/io/dns-server.js';
-import type { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
-import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import { listenForDnsOverTcp } from '../../../dns/io/tcp-listener.js';
-import { type DnsSocketListener, listenForDnsOverUdp } from '../../../dns/io/udp-listener.js';
-import { listRawRecords, parseDnsQuery, readRawAddress } from '../../../dns/parse-query.js';
-import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.js';
-import type { Clock } from '../../../lib/core/clock.js';
-import { isSingleLabel } from '../../../lib/core/domain-name.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { openInetSocket } from '../../../lib/sys/inet-socket.js';
-import type { ContainerZone } from './container-zone.js';
-import { DOCKER_RESOLVER, FORWARDING_SOURCE, ROUTER_RESOLVER } from './dns-diversion.js';
+import type { DnsQueryClient, DnsServer } from '../../../dns/io/dns-server.ts';
+import type { PendingDnsQueries } from '../../../dns/io/pending-queries.ts';
+import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.ts';
+import { listenForDnsOverTcp } from '../../../dns/io/tcp-listener.ts';
+import { type DnsSocketListener, listenForDnsOverUdp } from '../../../dns/io/udp-listener.ts';
+import { listRawRecords, parseDnsQuery, readRawAddress } from '../../../dns/parse-query.ts';
+import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.ts';
+import type { Clock } from '../../../lib/core/clock.ts';
+import { isSingleLabel } from '../../../lib/core/domain-name.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { openInetSocket } from '../../../lib/sys/inet-socket.ts';
+import type { ContainerZone } from './container-zone.ts';
+import { DOCKER_RESOLVER, FORWARDING_SOURCE, ROUTER_RESOLVER } from './dns-diversion.ts';
 
 /** How long a query may wait for names. It is less than the 5 s after which most clients retry. */
 const MAX_HOLD_MS = 4000;

@@ -4,14 +4,14 @@
  * Source: libnetwork, sandbox.go (`ResolveName`, `ResolveIP`).
  */
 
-import type { DnsZoneLookupResult, DnsZoneRecord, LocalDnsZone } from '../../../dns/local-zone.js';
-import type { DnsNameEntry } from '../../../dns/name-entry.js';
-import { isContainerId } from '../../../lib/core/containers.js';
-import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.js';
-import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { ContainerDirectory } from '../../../workloads/containers/container-directory.js';
-import type { NameService } from '../../../workloads/names/name-service.js';
-import type { NetworkDirectory } from '../network-directory.js';
+import type { DnsZoneLookupResult, DnsZoneRecord, LocalDnsZone } from '../../../dns/local-zone.ts';
+import type { DnsNameEntry } from '../../../dns/name-entry.ts';
+import { isContainerId } from '../../../lib/core/containers.ts';
+import { isSingleLabel, isWithinDomain } from '../../../lib/core/domain-name.ts';
+import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { ContainerDirectory } from '../../../workloads/containers/container-directory.ts';
+import type { NameService } from '../../../workloads/names/name-service.ts';
+import type { NetworkDirectory } from '../network-directory.ts';
 
 /** One of the plugin's networks, as a container has joined it. */
 export interface JoinedNetwork {

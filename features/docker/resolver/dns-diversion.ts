@@ -8,13 +8,13 @@
  * for all of its queries, as nginx does, would stay with the resolver that it reached first.
  * Every method except `close` throws `nft-failed` if the kernel rejects its change.
  */
-import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.js';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { type Ip, parseIp } from '../../../lib/core/ip.js';
+import { type NetnsHandle, runInsideNetns } from '../../../host/linux/netns-manager.ts';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { type Ip, parseIp } from '../../../lib/core/ip.ts';
 import {
   NETLINK_NETFILTER,
   NetlinkEventSocket,
-} from '../../../lib/sys/netlink/netlink-event-socket.js';
+} from '../../../lib/sys/netlink/netlink-event-socket.ts';
 import {
   acceptVerdict,
   matchAfter,
@@ -25,7 +25,7 @@ import {
   type NftExpression,
   notrackExpression,
   setTransportBytes,
-} from '../../../lib/sys/netlink/nftables-batch.js';
+} from '../../../lib/sys/netlink/nftables-batch.ts';
 
 /** The name server in the resolv.conf of every container on a user-defined network. */
 export const DOCKER_RESOLVER = { ip: parseIp('127.0.0.11'), port: 53 };

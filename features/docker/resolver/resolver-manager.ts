@@ -5,19 +5,19 @@
  *   Join ─> namespace exists ─> queries are diverted and held ─> container identified ─> answered
  */
 
-import { PendingDnsQueries } from '../../../dns/io/pending-queries.js';
-import type { NetnsHandle } from '../../../host/linux/netns-manager.js';
-import { errorCode, errorText } from '../../../lib/core/errors.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { type DockerContext, isOpen } from '../context.js';
-import type { DockerLease } from '../leases.js';
-import type { NetworkDirectory } from '../network-directory.js';
-import { CONTAINER_DNS_FAILED } from '../problems.js';
-import type { LeaseOwnerContainer } from '../state.js';
-import { ContainerResolver } from './container-resolver.js';
-import { ContainerZone, type JoinedNetwork } from './container-zone.js';
-import { DnsDiversion } from './dns-diversion.js';
+import { PendingDnsQueries } from '../../../dns/io/pending-queries.ts';
+import type { NetnsHandle } from '../../../host/linux/netns-manager.ts';
+import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { type DockerContext, isOpen } from '../context.ts';
+import type { DockerLease } from '../leases.ts';
+import type { NetworkDirectory } from '../network-directory.ts';
+import { CONTAINER_DNS_FAILED } from '../problems.ts';
+import type { LeaseOwnerContainer } from '../state.ts';
+import { ContainerResolver } from './container-resolver.ts';
+import { ContainerZone, type JoinedNetwork } from './container-zone.ts';
+import { DnsDiversion } from './dns-diversion.ts';
 
 /** Postpones a shutdown step until the next router is ready, if this one keeps forwarding. */
 export interface Linger {

@@ -4,20 +4,20 @@
  * overlay address.
  */
 
-import type { FlushGuardRule } from '../../../host/firewall/flush-guard.js';
+import type { FlushGuardRule } from '../../../host/firewall/flush-guard.ts';
 import {
   CONNECTION_FLAGS,
   MARK_BITS,
   ROUTER_DNS_DSCP,
   stage,
-} from '../../../host/firewall/layout.js';
-import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.js';
-import { drop } from '../../../host/firewall/rule-syntax.js';
-import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.js';
-import { NODE_VETH } from '../../../host/linux/interface-names.js';
-import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.js';
-import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
+} from '../../../host/firewall/layout.ts';
+import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import { drop } from '../../../host/firewall/rule-syntax.ts';
+import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
+import { NODE_VETH } from '../../../host/linux/interface-names.ts';
+import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.ts';
+import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   type Endpoint,
@@ -25,8 +25,8 @@ import {
   type Ip,
   ipFamily,
   parseCidr,
-} from '../../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
+} from '../../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
 import {
   matchDestination,
   matchDestinationPort,
@@ -35,7 +35,7 @@ import {
   matchInterface,
   matchProtocol,
   matchSourcePortAbove,
-} from '../../../lib/sys/netlink/nftables-batch.js';
+} from '../../../lib/sys/netlink/nftables-batch.ts';
 
 /**
  * The private, link-local, multicast and broadcast networks. Traffic to them bypasses the exit

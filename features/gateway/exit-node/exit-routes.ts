@@ -7,40 +7,40 @@
  *   unreachable default              remains if the kernel deletes the routes through the bridge
  */
 
-import { MARK_BITS } from '../../../host/firewall/layout.js';
-import { renderTablesScript } from '../../../host/firewall/nft-table-spec.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { isDefaultRoute } from '../../../host/linux/link-state.js';
-import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.js';
-import { TAILSCALE_BYPASS_MARK } from '../../../host/linux/other-tunnels.js';
+import { MARK_BITS } from '../../../host/firewall/layout.ts';
+import { renderTablesScript } from '../../../host/firewall/nft-table-spec.ts';
+import type { HostDeps } from '../../../host/linux/host-deps.ts';
+import { isDefaultRoute } from '../../../host/linux/link-state.ts';
+import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.ts';
+import { TAILSCALE_BYPASS_MARK } from '../../../host/linux/other-tunnels.ts';
 import {
   ANY_ADDRESS,
   createRoutingRule,
   type PolicyRoutingSpec,
-} from '../../../host/linux/policy-routing.js';
-import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../../host/linux/rule-order.js';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
+} from '../../../host/linux/policy-routing.ts';
+import { EARLY_PRIORITIES, LATE_PRIORITIES } from '../../../host/linux/rule-order.ts';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   NFT_TABLE,
-} from '../../../lib/api/host-resource-names.js';
-import { isDockerBridge } from '../../../lib/core/containers.js';
-import { readSockets, SocketState } from '../../../lib/core/io/socket-table.js';
-import { readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
-import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.js';
-import { fixByRunning, type Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import type { KernelRouteEntry, RoutingRule } from '../../../lib/sys/netlink/route-messages.js';
-import type { GatewayContext } from '../context.js';
-import { PUBLISHED_PORTS_FILTERED } from '../problems.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { isDockerBridge } from '../../../lib/core/containers.ts';
+import { readSockets, SocketState } from '../../../lib/core/io/socket-table.ts';
+import { readTextOrNull } from '../../../lib/core/io/tolerant-read.ts';
+import { type Cidr, type Family, type Ip, networkOf, parseCidr } from '../../../lib/core/ip.ts';
+import { fixByRunning, type Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import type { KernelRouteEntry, RoutingRule } from '../../../lib/sys/netlink/route-messages.ts';
+import type { GatewayContext } from '../context.ts';
+import { PUBLISHED_PORTS_FILTERED } from '../problems.ts';
 import {
   buildExitGuardRules,
   buildExitTables,
   EXIT_NODE_BYPASS_NETWORKS,
   type ExitPlan,
-} from './exit-nft-tables.js';
+} from './exit-nft-tables.ts';
 
 const IPV4_HALVES = ['0.0.0.0/1', '128.0.0.0/1'].map(parseCidr);
 const PREROUTING = 0;

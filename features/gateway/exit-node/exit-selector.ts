@@ -1,8 +1,8 @@
 /** Decides whether the chosen exit node may be used. This file performs no I/O. */
 
-import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
-import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.js';
-import { sh } from '../../../lib/core/shell.js';
+import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.ts';
+import { sh } from '../../../lib/core/shell.ts';
 
 /**
  * How long to keep the route to an exit node after it becomes unreachable. This grace period lets

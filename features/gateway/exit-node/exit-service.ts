@@ -4,26 +4,26 @@
  */
 
 import { existsSync, rmSync } from 'node:fs';
-import { ROUTER_DNS_DSCP, TABLES } from '../../../host/firewall/layout.js';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
-import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.js';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import type { ExitNodeReport } from '../../../lib/api/status-report.js';
-import { errorText, RequestError } from '../../../lib/core/errors.js';
-import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
-import { openDscpUdpSocket } from '../../../lib/sys/socket-options.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
-import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.js';
-import { decodeExitRecord, encodeExitRecord } from '../route-record.js';
-import type { ExitNodeChoice } from '../state.js';
-import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan } from './exit-nft-tables.js';
+import { ROUTER_DNS_DSCP, TABLES } from '../../../host/firewall/layout.ts';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
+import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import type { ExitNodeReport } from '../../../lib/api/status-report.ts';
+import { errorText, RequestError } from '../../../lib/core/errors.ts';
+import { replaceFile } from '../../../lib/core/io/replace-file.ts';
+import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
+import { openDscpUdpSocket } from '../../../lib/sys/socket-options.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { type GatewayContext, listExposedCidrs, refusal } from '../context.ts';
+import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.ts';
+import { decodeExitRecord, encodeExitRecord } from '../route-record.ts';
+import type { ExitNodeChoice } from '../state.ts';
+import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan } from './exit-nft-tables.ts';
 import {
   findStrictUplinks,
   planExitTraffic,
@@ -31,9 +31,9 @@ import {
   readExitPlan,
   readListeningPorts,
   renderBootScript,
-} from './exit-routes.js';
-import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.js';
-import { askResolver, lookUpOverUplink } from './uplink-dns-lookup.js';
+} from './exit-routes.ts';
+import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.ts';
+import { askResolver, lookUpOverUplink } from './uplink-dns-lookup.ts';
 
 const EXIT_SUBJECT = 'exit node';
 /**

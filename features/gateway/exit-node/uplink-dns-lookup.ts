@@ -5,16 +5,16 @@
 
 import { randomInt } from 'node:crypto';
 import { encode, type Question, RECURSION_DESIRED } from 'dns-packet';
-import { queryUpstream } from '../../../dns/io/query-upstream.js';
-import { listRawRecords, readRawAddress } from '../../../dns/parse-query.js';
-import { parseNameServers } from '../../../dns/resolv-conf.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { isDefaultRoute } from '../../../host/linux/link-state.js';
-import { WeaveError } from '../../../lib/core/errors.js';
-import { readRegularFileOrNull } from '../../../lib/core/io/edit-file.js';
-import { isIpv6, parseIpOrNull } from '../../../lib/core/ip.js';
-import { openMarkedUdpSocket } from '../../../lib/sys/socket-options.js';
-import { PEER_LOOKUP_MARK } from './exit-nft-tables.js';
+import { queryUpstream } from '../../../dns/io/query-upstream.ts';
+import { listRawRecords, readRawAddress } from '../../../dns/parse-query.ts';
+import { parseNameServers } from '../../../dns/resolv-conf.ts';
+import type { HostDeps } from '../../../host/linux/host-deps.ts';
+import { isDefaultRoute } from '../../../host/linux/link-state.ts';
+import { WeaveError } from '../../../lib/core/errors.ts';
+import { readRegularFileOrNull } from '../../../lib/core/io/edit-file.ts';
+import { isIpv6, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { openMarkedUdpSocket } from '../../../lib/sys/socket-options.ts';
+import { PEER_LOOKUP_MARK } from './exit-nft-tables.ts';
 
 /** The host's resolv.conf, and the files in which local stub resolvers list their upstreams. */
 const RESOLVER_FILES = [

@@ -12,13 +12,13 @@
  * over only between gateways that are listed.
  */
 
-import type { LanProber } from '../../../host/linux/lan-prober.js';
-import type { LinkState } from '../../../host/linux/link-state.js';
-import { cidrContains, type Ip, isIpv6 } from '../../../lib/core/ip.js';
-import { formatMac, parseMac } from '../../../lib/core/mac.js';
-import { formatPeerName } from '../../../lib/core/peer-name.js';
-import type { ArpReply } from '../../../lib/sys/ethernet/arp-probe.js';
-import { type Gateway, MAX_NEIGHBOURS, MAX_SAME_LAN, type Offer } from '../route-record.js';
+import type { LanProber } from '../../../host/linux/lan-prober.ts';
+import type { LinkState } from '../../../host/linux/link-state.ts';
+import { cidrContains, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
+import { formatMac, parseMac } from '../../../lib/core/mac.ts';
+import { formatPeerName } from '../../../lib/core/peer-name.ts';
+import type { ArpReply } from '../../../lib/sys/ethernet/arp-probe.ts';
+import { type Gateway, MAX_NEIGHBOURS, MAX_SAME_LAN, type Offer } from '../route-record.ts';
 
 /** The number of consecutive rounds without an answer after which this gateway is cut off. */
 export const CUT_OFF_ROUNDS = 8;

@@ -3,10 +3,10 @@
  * events for route approvals come from features/membership/membership-monitor.ts.
  */
 
-import { quoteNickname } from '../../../lib/api/host-labels.js';
-import type { NetworkEvent } from '../../../lib/api/network-overview.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GatewayContext } from '../context.js';
+import { quoteNickname } from '../../../lib/api/host-labels.ts';
+import type { NetworkEvent } from '../../../lib/api/network-overview.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GatewayContext } from '../context.ts';
 
 /**
  * The number of consecutive polls that must see a route change before it is reported. After a

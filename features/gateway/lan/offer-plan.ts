@@ -1,6 +1,6 @@
 /** Decides which of its configured LANs this host can serve, and what it advertises. */
 
-import type { LinkState, RouteState } from '../../../host/linux/link-state.js';
+import type { LinkState, RouteState } from '../../../host/linux/link-state.ts';
 import {
   type Cidr,
   cidrContains,
@@ -8,11 +8,11 @@ import {
   cidrsOverlap,
   formatCidr,
   isIpv6,
-} from '../../../lib/core/ip.js';
-import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.js';
-import { type Offer, parseRoutedNetwork } from '../route-record.js';
+} from '../../../lib/core/ip.ts';
+import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { LAN_SILENT, ROUTE_NOT_ADVERTISED } from '../problems.ts';
+import { type Offer, parseRoutedNetwork } from '../route-record.ts';
 
 /** The host's own network, as far as LAN routing depends on it. */
 export interface HostSnapshot {

@@ -3,19 +3,19 @@
  * (lan-monitor.ts), which machines reply, and whether their return routes lead to this host.
  */
 
-import { LAN_SENDERS_SET } from '../../../host/firewall/unmasqueraded-lan-rules.js';
-import type { LanProber } from '../../../host/linux/lan-prober.js';
-import type { LinkState } from '../../../host/linux/link-state.js';
-import { NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import { nextBackoffMs } from '../../../lib/core/backoff.js';
-import { cidrContains, type Ip, ipFromBytes, parseCidr } from '../../../lib/core/ip.js';
-import { Errno } from '../../../lib/sys/libc.js';
-import { hasErrno } from '../../../lib/sys/netlink/netlink.js';
-import type { GatewayContext } from '../context.js';
-import { type Gateway, MAX_PROBE_TARGETS, parseRoutedNetwork } from '../route-record.js';
-import { LanMonitor } from './lan-monitor.js';
-import { type LocalOffer, listLanDevices } from './offer-plan.js';
-import { isSameSite, type RouteDirectory } from './route-directory.js';
+import { LAN_SENDERS_SET } from '../../../host/firewall/unmasqueraded-lan-rules.ts';
+import type { LanProber } from '../../../host/linux/lan-prober.ts';
+import type { LinkState } from '../../../host/linux/link-state.ts';
+import { NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import { cidrContains, type Ip, ipFromBytes, parseCidr } from '../../../lib/core/ip.ts';
+import { Errno } from '../../../lib/sys/libc.ts';
+import { hasErrno } from '../../../lib/sys/netlink/netlink.ts';
+import type { GatewayContext } from '../context.ts';
+import { type Gateway, MAX_PROBE_TARGETS, parseRoutedNetwork } from '../route-record.ts';
+import { LanMonitor } from './lan-monitor.ts';
+import { type LocalOffer, listLanDevices } from './offer-plan.ts';
+import { isSameSite, type RouteDirectory } from './route-directory.ts';
 
 /**
  * The bounds of the interval between LAN probes. The interval doubles after each round, and is

@@ -10,24 +10,24 @@
  * network stays blocked, so that the traffic does not take the default route unencrypted.
  */
 
-import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { parseOrNull, truncateForErrorMessage } from '../../../lib/core/untrusted-text.js';
+import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { parseOrNull, truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
   type PolicyAuthority,
   type PolicyFormat,
   type SavedPolicy,
-} from '../../../mesh/members/enforced-policies.js';
-import { RECORD_UNREADABLE } from '../../../mesh/problems.js';
-import type { GatewayContext } from '../context.js';
-import { ROUTE_UNSIGNED } from '../problems.js';
-import { networkSchema, parseRoutedNetwork } from '../route-record.js';
+} from '../../../mesh/members/enforced-policies.ts';
+import { RECORD_UNREADABLE } from '../../../mesh/problems.ts';
+import type { GatewayContext } from '../context.ts';
+import { ROUTE_UNSIGNED } from '../problems.ts';
+import { networkSchema, parseRoutedNetwork } from '../route-record.ts';
 
 interface Approval {
   /** The network in canonical CIDR notation. */

@@ -6,10 +6,10 @@
 import {
   formatReturnRouteAdvice,
   type ReturnRoute,
-} from '../../../lib/api/allow-and-route-endpoints.js';
-import { type Cidr, cidrContains, getCidrBounds, type Ip } from '../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import { createPassedCheck, type Fix, type Problem } from '../../../lib/core/problem.js';
+} from '../../../lib/api/allow-and-route-endpoints.ts';
+import { type Cidr, cidrContains, getCidrBounds, type Ip } from '../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import { createPassedCheck, type Fix, type Problem } from '../../../lib/core/problem.ts';
 import {
   LAN_SILENT,
   OTHER_SITE,
@@ -17,8 +17,8 @@ import {
   ROUTE_NOT_USABLE,
   ROUTE_OVERRULED,
   ROUTE_UNREACHABLE,
-} from '../problems.js';
-import { parseRoutedNetwork } from '../route-record.js';
+} from '../problems.ts';
+import { parseRoutedNetwork } from '../route-record.ts';
 
 interface RoutedStatus {
   readonly kind: 'routed';

@@ -19,28 +19,28 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpoints.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { sh } from '../../../lib/core/shell.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { type GatewayContext, listExposedCidrs } from '../context.js';
+import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { type GatewayContext, listExposedCidrs } from '../context.ts';
 import {
   decodeRouteRecord,
   EMPTY_RECORD,
   type Gateway,
   MAX_ROUTES,
   type RouteRecord,
-} from '../route-record.js';
-import type { GatewayState } from '../state.js';
-import { RouteApprovals } from './route-approvals.js';
+} from '../route-record.ts';
+import type { GatewayState } from '../state.ts';
+import { RouteApprovals } from './route-approvals.ts';
 import {
   type GatewaySelection,
   listUnmasqueradedNetworks,
   planReturnRoute,
   type RouteSnapshot,
-} from './route-plan.js';
+} from './route-plan.ts';
 
 /**
  * How long to keep using a gateway after it becomes unreachable. The period is long enough for the

@@ -6,14 +6,14 @@
  * unencrypted through the default route.
  */
 
-import type { RoutedNetwork } from '../../../host/filter/filter-rule.js';
-import { listAttachedPorts } from '../../../host/firewall/link-roles.js';
-import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/ruleset-input.js';
-import type { LanRoutingPlan } from '../../../host/linux/lan-routes.js';
-import type { RouteState } from '../../../host/linux/link-state.js';
-import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.js';
-import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.js';
-import { RequestError } from '../../../lib/core/errors.js';
+import type { RoutedNetwork } from '../../../host/filter/filter-rule.ts';
+import { listAttachedPorts } from '../../../host/firewall/link-roles.ts';
+import { PRIVATE_NETWORKS, type RoutedLanSubnets } from '../../../host/firewall/ruleset-input.ts';
+import type { LanRoutingPlan } from '../../../host/linux/lan-routes.ts';
+import type { RouteState } from '../../../host/linux/link-state.ts';
+import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -25,10 +25,10 @@ import {
   isLinkLocal,
   networkOf,
   parseCidr,
-} from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
+} from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
 import {
   EMPTY_RECORD,
   type Gateway,
@@ -36,8 +36,8 @@ import {
   MAX_ROUTES,
   parseRoutedNetwork,
   type RouteRecord,
-} from '../route-record.js';
-import type { GatewayState } from '../state.js';
+} from '../route-record.ts';
+import type { GatewayState } from '../state.ts';
 import {
   covers,
   describeObstacle,
@@ -48,12 +48,12 @@ import {
   type OfferPlan,
   overlapsOverlay,
   planOffer,
-} from './offer-plan.js';
+} from './offer-plan.ts';
 import {
   describeLanRouteStatus,
   findRouteProblems,
   type LanRouteStatus,
-} from './route-diagnostics.js';
+} from './route-diagnostics.ts';
 
 export interface GatewaySelection {
   /** The usable gateways of the chosen site. The first is the active gateway. */

@@ -5,29 +5,29 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { BootProtection } from '../../../host/boot/boot-rules.js';
-import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.js';
-import { isDefaultRoute } from '../../../host/linux/link-state.js';
+import type { BootProtection } from '../../../host/boot/boot-rules.ts';
+import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.ts';
+import { isDefaultRoute } from '../../../host/linux/link-state.ts';
 import {
   EXIT_ROUTE,
   type LanRouteChangeReply,
   type LanRouteChangeRequest,
-} from '../../../lib/api/allow-and-route-endpoints.js';
-import { isDockerBridge } from '../../../lib/core/containers.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { deferFirewallError } from '../../../lib/core/io/commit-barrier.js';
-import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import { type GatewayContext, listExposedCidrs, refusal } from '../context.js';
-import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.js';
-import type { GatewayState } from '../state.js';
-import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.js';
-import { OfferProber } from './offer-prober.js';
-import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.js';
-import { RouteDirectory } from './route-directory.js';
-import { chooseRoute, EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.js';
-import { WorkloadLanRoutes } from './workload-routes.js';
+} from '../../../lib/api/allow-and-route-endpoints.ts';
+import { isDockerBridge } from '../../../lib/core/containers.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { deferFirewallError } from '../../../lib/core/io/commit-barrier.ts';
+import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import { type GatewayContext, listExposedCidrs, refusal } from '../context.ts';
+import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.ts';
+import type { GatewayState } from '../state.ts';
+import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.ts';
+import { OfferProber } from './offer-prober.ts';
+import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.ts';
+import { RouteDirectory } from './route-directory.ts';
+import { chooseRoute, EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.ts';
+import { WorkloadLanRoutes } from './workload-routes.ts';
 
 const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";

@@ -8,13 +8,13 @@
  * workload's own routes or its replies on published ports.
  */
 
-import type { LanRoutingPlan } from '../../../host/linux/lan-routes.js';
+import type { LanRoutingPlan } from '../../../host/linux/lan-routes.ts';
 import {
   type AttachedWorkload,
   isDefaultRoute,
   type RouteState,
-} from '../../../host/linux/link-state.js';
-import { errorText } from '../../../lib/core/errors.js';
+} from '../../../host/linux/link-state.ts';
+import { errorText } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -22,10 +22,10 @@ import {
   cidrsOverlap,
   networkOf,
   parseCidr,
-} from '../../../lib/core/ip.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { type GatewayContext, listExposedCidrs } from '../context.js';
+} from '../../../lib/core/ip.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import { type GatewayContext, listExposedCidrs } from '../context.ts';
 
 /** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
 const MAX_IDLE_SYNCS = 60;

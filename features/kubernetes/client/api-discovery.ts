@@ -5,7 +5,7 @@
  */
 
 import * as z from 'zod';
-import { getObject, type JsonClient } from './client.js';
+import { getObject, type JsonClient } from './client.ts';
 
 const groupSchema = z.object({ versions: z.array(z.object({ groupVersion: z.string() })) });
 /** A resource's `name` is the plural that is used in URLs, such as `pods`. */

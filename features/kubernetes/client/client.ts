@@ -13,17 +13,17 @@ import { basename } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { checkServerIdentity, type PeerCertificate } from 'node:tls';
 import * as z from 'zod';
-import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
-import { joinHostPort } from '../../../lib/core/ip.js';
-import { sh } from '../../../lib/core/shell.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { joinHostPort } from '../../../lib/core/ip.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
 import {
   fdOf,
   IPPROTO_TCP,
   setIntSocketOption,
   TCP_USER_TIMEOUT,
-} from '../../../lib/sys/socket-options.js';
-import type { Environment } from '../options.js';
+} from '../../../lib/sys/socket-options.ts';
+import type { Environment } from '../options.ts';
 
 /** The directory in which the kubelet mounts the service account's `token` and `ca.crt` files. */
 const SERVICE_ACCOUNT_DIRECTORY = '/var/run/secrets/kubernetes.io/serviceaccount';

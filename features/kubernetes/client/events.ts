@@ -1,7 +1,7 @@
 /** Creates Kubernetes events, which `kubectl describe` shows with the affected object. */
 
-import type { JsonClient } from './client.js';
-import { formatNow } from './object-fields.js';
+import type { JsonClient } from './client.ts';
+import { formatNow } from './object-fields.ts';
 
 const COMPONENT = 'weave-net';
 

@@ -1,8 +1,8 @@
 /** Schemas and helpers for Kubernetes object fields that several modules read. */
 import * as z from 'zod';
-import { formatPodId, isStaticPodUid } from '../../../lib/api/cni-endpoint.js';
-import { type Cidr, parseCidr } from '../../../lib/core/ip.js';
-import { createValidatorFromParser } from '../../../lib/core/untrusted-text.js';
+import { formatPodId, isStaticPodUid } from '../../../lib/api/cni-endpoint.ts';
+import { type Cidr, parseCidr } from '../../../lib/core/ip.ts';
+import { createValidatorFromParser } from '../../../lib/core/untrusted-text.ts';
 
 /**
  * The key of the Node annotation in which each node publishes the IP address of its bridge. This is

@@ -13,7 +13,7 @@
  * Source: Kubernetes API concepts, "Efficient detection of changes".
  */
 
-import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.js';
+import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.ts';
 
 /** The fields that all Kubernetes objects share. */
 interface KubernetesApiObject {

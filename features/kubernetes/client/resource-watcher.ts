@@ -9,10 +9,10 @@ import { basename, dirname } from 'node:path';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
-import type { Env } from '../../../lib/core/env.js';
-import { errorCode, errorText } from '../../../lib/core/errors.js';
-import { WATCH_FAILED } from '../problems.js';
-import { listResources } from './api-discovery.js';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import { WATCH_FAILED } from '../problems.ts';
+import { listResources } from './api-discovery.ts';
 import {
   ApiUnreachableError,
   hasStatus,
@@ -20,8 +20,8 @@ import {
   type KubernetesApiRequest,
   type KubernetesClient,
   MAX_KUBERNETES_RESPONSE_BYTES,
-} from './client.js';
-import { Reflector, type ReflectorAction, type ReflectorSink } from './reflector.js';
+} from './client.ts';
+import { Reflector, type ReflectorAction, type ReflectorSink } from './reflector.ts';
 
 const PAGE_SIZE = 500;
 const LIST_TIMEOUT_MS = 60_000;

@@ -8,7 +8,7 @@
  */
 
 import * as z from 'zod';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
 
 /**
  * The key of the annotation with which a pod requests Weave Net as an additional network. The same

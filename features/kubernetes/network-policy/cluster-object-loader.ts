@@ -3,17 +3,17 @@
  * logged once and ignored, and its previous version is removed from the cluster state. Other
  * objects are not affected.
  */
-import type { HostContext } from '../../../host/context.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { truncateText } from '../../../lib/core/untrusted-text.js';
-import type { ReflectorSink } from '../client/reflector.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
+import type { HostContext } from '../../../host/context.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { truncateText } from '../../../lib/core/untrusted-text.ts';
+import type { ReflectorSink } from '../client/reflector.ts';
+import type { WatchedResource } from '../client/resource-watcher.ts';
 import type {
   ClusterObjectKind,
   ClusterObjectTypes,
   ClusterState,
-} from './compiler/cluster-state.js';
-import { parseClusterPolicy } from './compiler/parse-cluster-policy.js';
+} from './compiler/cluster-state.ts';
+import { parseClusterPolicy } from './compiler/parse-cluster-policy.ts';
 import {
   isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,
@@ -25,10 +25,10 @@ import {
   parseSecondNetworkPod,
   stripUnusedNodeFields,
   stripUnusedPodFields,
-} from './compiler/parse-objects.js';
-import type { ObjectParseResult } from './compiler/parse-schemas.js';
-import { CLUSTER_POLICY_API, type PolicyWarning } from './policy-warning-reporter.js';
-import type { InvalidKubernetesObjectReport } from './status-report.js';
+} from './compiler/parse-objects.ts';
+import type { ObjectParseResult } from './compiler/parse-schemas.ts';
+import { CLUSTER_POLICY_API, type PolicyWarning } from './policy-warning-reporter.ts';
+import type { InvalidKubernetesObjectReport } from './status-report.ts';
 
 /**
  * The API resources that the policy controller watches, with their parsers. When Weave Net is

@@ -6,10 +6,10 @@
  */
 
 import { LRUCache } from 'lru-cache';
-import { type PacketFlow, parseFlow } from '../../../host/filter/parse-flow.js';
-import { formatEndpoint, type Ip } from '../../../lib/core/ip.js';
-import type { LogFields, Logger } from '../../../lib/core/log.js';
-import { TokenBucket } from '../../../lib/core/rate-limits.js';
+import { type PacketFlow, parseFlow } from '../../../host/filter/parse-flow.ts';
+import { formatEndpoint, type Ip } from '../../../lib/core/ip.ts';
+import type { LogFields, Logger } from '../../../lib/core/log.ts';
+import { TokenBucket } from '../../../lib/core/rate-limits.ts';
 
 /** The endpoints of a dropped flow, and the policies that caused the drop. */
 export interface DroppedFlowDetails {

@@ -3,9 +3,9 @@
  * that reach each other, whereas the API server also shows the pods on the far side of a partition.
  */
 
-import { ADDRESS_CONFLICT } from '../../../ipam/problems.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import type { ClusterState } from './compiler/cluster-state.js';
+import { ADDRESS_CONFLICT } from '../../../ipam/problems.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import type { ClusterState } from './compiler/cluster-state.ts';
 
 const MAX_REPORTED = 5;
 const ADVICE = 'reconnect any cut-off nodes; if this remains, recreate one of the pods';

@@ -7,15 +7,15 @@ import {
   type PolicyExplanationReply,
   type PortSpec,
   parsePort,
-} from '../../../lib/api/network-policy-endpoints.js';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
-import type { JsonClient } from '../client/client.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../client/object-fields.js';
-import { namespacedName } from './compiler/cluster-objects.js';
-import { type PolicyExplanation, podAt } from './compiler/explain-connection.js';
-import { explainTranslation } from './explain-translation.js';
+} from '../../../lib/api/network-policy-endpoints.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.ts';
+import type { JsonClient } from '../client/client.ts';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../client/object-fields.ts';
+import { namespacedName } from './compiler/cluster-objects.ts';
+import { type PolicyExplanation, podAt } from './compiler/explain-connection.ts';
+import { explainTranslation } from './explain-translation.ts';
 import {
   DEFAULT_PORT,
   doubtAllowed,
@@ -26,8 +26,8 @@ import {
   nodesAt,
   resolveEndpoints,
   withdrawVerdict,
-} from './explain-verdicts.js';
-import { type FrontendLookup, findFrontends } from './find-frontends.js';
+} from './explain-verdicts.ts';
+import { type FrontendLookup, findFrontends } from './find-frontends.ts';
 
 export interface ExplainRequest {
   /** The source, as `namespace/pod`, a node's name or an IP address. `to` has the same form. */

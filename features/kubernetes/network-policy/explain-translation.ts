@@ -11,11 +11,11 @@
  * Source: kube-proxy's KUBE-EXT chains; `renderKeepPodSourceRules` in host/firewall/nat-rules.ts.
  */
 
-import type { Protocol } from '../../../host/filter/filter-rule.js';
-import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
-import { type Ip, ipFamily } from '../../../lib/core/ip.js';
-import { type Node, namespacedName } from './compiler/cluster-objects.js';
-import type { ClusterState } from './compiler/cluster-state.js';
+import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
+import { type Ip, ipFamily } from '../../../lib/core/ip.ts';
+import { type Node, namespacedName } from './compiler/cluster-objects.ts';
+import type { ClusterState } from './compiler/cluster-state.ts';
 import {
   cacheRulesets,
   describeEndpoint,
@@ -23,9 +23,9 @@ import {
   type PolicyExplanation,
   podAt,
   type RulesetSource,
-} from './compiler/explain-connection.js';
-import { doubtAllowed, type ExplainContext, isInPodRange, nodeAt } from './explain-verdicts.js';
-import type { Backend, Frontend } from './find-frontends.js';
+} from './compiler/explain-connection.ts';
+import { doubtAllowed, type ExplainContext, isInPodRange, nodeAt } from './explain-verdicts.ts';
+import type { Backend, Frontend } from './find-frontends.ts';
 
 /** Maximum number of backends to evaluate. Each can require compiling another node's rules. */
 const MAX_BACKENDS = 16;

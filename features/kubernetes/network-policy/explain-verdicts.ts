@@ -3,31 +3,31 @@
  * in the output of `weave npc explain` and in the log lines for dropped connections.
  */
 
-import type { Protocol } from '../../../host/filter/filter-rule.js';
-import type { PacketFlow } from '../../../host/filter/parse-flow.js';
+import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import type { PacketFlow } from '../../../host/filter/parse-flow.ts';
 import {
   invalidPortError,
   type PolicyExplanationReply,
   parsePort,
-} from '../../../lib/api/network-policy-endpoints.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { type Cidr, cidrContains, type Ip, ipFamily, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
+} from '../../../lib/api/network-policy-endpoints.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { type Cidr, cidrContains, type Ip, ipFamily, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import {
   type Node,
   namespacedName,
   type Pod,
   selectorMatches,
-} from './compiler/cluster-objects.js';
-import { buildBroadcastSet, clusterPolicyId } from './compiler/cluster-policy-rules.js';
-import type { ClusterState } from './compiler/cluster-state.js';
+} from './compiler/cluster-objects.ts';
+import { buildBroadcastSet, clusterPolicyId } from './compiler/cluster-policy-rules.ts';
+import type { ClusterState } from './compiler/cluster-state.ts';
 import {
   cacheRulesets,
   explainConnection,
   type PolicyExplanation,
   podAt,
-} from './compiler/explain-connection.js';
-import type { DroppedFlowDetails } from './drop-log.js';
+} from './compiler/explain-connection.ts';
+import type { DroppedFlowDetails } from './drop-log.ts';
 
 /** Maximum number of unevaluated policies that an explanation names. */
 const MAX_GAPS = 10;

@@ -4,11 +4,11 @@
  * Source: Kubernetes, "Virtual IPs and Service Proxies"; the CNI portmap plugin.
  */
 import * as z from 'zod';
-import type { PortSpec } from '../../../lib/api/network-policy-endpoints.js';
-import { cidrContains, type Ip, ipFamily, parseCidr, parseIpOrNull } from '../../../lib/core/ip.js';
-import { hasStatus, type JsonClient } from '../client/client.js';
-import { isSubjectToPolicies, type Node, namespacedName } from './compiler/cluster-objects.js';
-import type { ClusterState } from './compiler/cluster-state.js';
+import type { PortSpec } from '../../../lib/api/network-policy-endpoints.ts';
+import { cidrContains, type Ip, ipFamily, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { hasStatus, type JsonClient } from '../client/client.ts';
+import { isSubjectToPolicies, type Node, namespacedName } from './compiler/cluster-objects.ts';
+import type { ClusterState } from './compiler/cluster-state.ts';
 
 const PAGE_SIZE = 500;
 /** Time limit for all requests of one lookup. It is shorter than the CLI's own timeout. */

@@ -1,13 +1,13 @@
 /** Defines the HTTP API routes for network policies. All of them are read-only. */
 
-import { ApiPath } from '../../../lib/api/http-paths.js';
-import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { sendResponse } from '../../../lib/core/http/io/http-routes.js';
-import { createGetRoute, type Route, sendText } from '../../../lib/core/http/io/route-helpers.js';
-import { parseIpOrNull } from '../../../lib/core/ip.js';
-import type { ResolvedEndpoint } from '../../../lib/health/find-endpoint.js';
-import type { PolicyService } from './policy-service.js';
+import { ApiPath } from '../../../lib/api/http-paths.ts';
+import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { sendResponse } from '../../../lib/core/http/io/http-routes.ts';
+import { createGetRoute, type Route, sendText } from '../../../lib/core/http/io/route-helpers.ts';
+import { parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { ResolvedEndpoint } from '../../../lib/health/find-endpoint.ts';
+import type { PolicyService } from './policy-service.ts';
 
 /** @param findEndpoint Looks up a host or workload by name, as `GET /endpoint` does. */
 export function createPolicyRoutes(

@@ -2,12 +2,12 @@
  * The entry point of Kubernetes network policies. The implementation is imported on demand, so a
  * host that doesn't enforce policies doesn't spend memory on it.
  */
-import { TABLES } from '../../../host/firewall/layout.js';
-import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.js';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
-import type { PolicyContext, PolicyService } from './policy-service.js';
+import { TABLES } from '../../../host/firewall/layout.ts';
+import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.ts';
+import type { HostDeps } from '../../../host/linux/host-deps.ts';
+import type { PolicyContext, PolicyService } from './policy-service.ts';
 
-export { createPolicyRoutes } from './http-routes.js';
+export { createPolicyRoutes } from './http-routes.ts';
 export type { PolicyService };
 
 /** The kernel's numbers for the nftables families (`NFPROTO_*`). */
@@ -22,7 +22,7 @@ export async function createNetworkPolicies(context: PolicyContext): Promise<Pol
     await removeLeftoverRules(context.hostDeps);
     return null;
   }
-  const { PolicyService } = await import('./policy-service.js');
+  const { PolicyService } = await import('./policy-service.ts');
   return new PolicyService(context);
 }
 

@@ -5,8 +5,8 @@
  */
 
 import { Histogram } from 'prom-client';
-import type { ReportMetrics } from '../../../lib/core/metrics.js';
-import type { NetworkPolicyReport } from './status-report.js';
+import type { ReportMetrics } from '../../../lib/core/metrics.ts';
+import type { NetworkPolicyReport } from './status-report.ts';
 
 /** Series that make the counter exist before the first connection is blocked. */
 const NOTHING_BLOCKED = ['tcp', 'udp'].map((protocol) => ({ protocol, port: 'other', count: 0 }));

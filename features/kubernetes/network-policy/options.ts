@@ -1,13 +1,13 @@
 /**
  * Defines the command-line options for Kubernetes network policies, and builds their configuration.
  */
-import { DEFAULT_NPC_METRICS_ADDRESS } from '../../../lib/api/host-resource-names.js';
+import { DEFAULT_NPC_METRICS_ADDRESS } from '../../../lib/api/host-resource-names.ts';
 import {
   flagOption,
   listenAddressSchema,
   type ParsedOptions,
   valueOption,
-} from '../../../lib/core/option-spec.js';
+} from '../../../lib/core/option-spec.ts';
 
 export const networkPolicyOptions = {
   'expect-npc': flagOption('enforce Kubernetes network policies on this node'),

@@ -10,16 +10,16 @@ import {
   decodeUtf8,
   encodeUtf8,
   equalBytes,
-} from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import { type Cidr, type Ip, ipBytes, ipFromBytes } from '../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import { POD_ADDRESSES_UNPUBLISHED } from '../problems.js';
-import { isSubjectToPolicies, namespacedName } from './compiler/cluster-objects.js';
-import type { ClusterState, PortOwnership } from './compiler/cluster-state.js';
+} from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import { type Cidr, type Ip, ipBytes, ipFromBytes } from '../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import { POD_ADDRESSES_UNPUBLISHED } from '../problems.ts';
+import { isSubjectToPolicies, namespacedName } from './compiler/cluster-objects.ts';
+import type { ClusterState, PortOwnership } from './compiler/cluster-state.ts';
 
 const WITHDRAWN = new Uint8Array(0);
 /**

@@ -11,61 +11,61 @@
  */
 
 import { Registry } from 'prom-client';
-import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.js';
-import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.js';
-import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.js';
-import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.js';
-import { TABLES } from '../../../host/firewall/layout.js';
-import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.js';
+import { ConntrackFlusher } from '../../../host/filter/conntrack-flusher.ts';
+import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.ts';
+import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.ts';
+import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.ts';
+import { TABLES } from '../../../host/firewall/layout.ts';
+import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.ts';
 import {
   deriveLinkLocalAddress,
   type PodBridgePort,
-} from '../../../host/firewall/port-security-set-elements.js';
-import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
-import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { type Ip, ipFromBytes } from '../../../lib/core/ip.js';
-import { ReportMetrics } from '../../../lib/core/metrics.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { PROTECTION_FAILED } from '../../../lib/core/problems.js';
-import { cacheResult } from '../../../lib/core/promises.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import type { KubernetesApiRequest } from '../client/client.js';
-import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.js';
-import { PODS_BLOCKED, WATCH_FAILED } from '../problems.js';
+} from '../../../host/firewall/port-security-set-elements.ts';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
+import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { type Ip, ipFromBytes } from '../../../lib/core/ip.ts';
+import { ReportMetrics } from '../../../lib/core/metrics.ts';
+import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
+import { PROTECTION_FAILED } from '../../../lib/core/problems.ts';
+import { cacheResult } from '../../../lib/core/promises.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import type { KubernetesApiRequest } from '../client/client.ts';
+import type { ResourceWatcher, WatchedResource } from '../client/resource-watcher.ts';
+import { PODS_BLOCKED, WATCH_FAILED } from '../problems.ts';
 import {
   ClusterObjectLoader,
   PRIMARY_NETWORK_RESOURCES,
   SECONDARY_NETWORK_RESOURCES,
-} from './cluster-object-loader.js';
-import type { PodPort as PolicyPort } from './compiler/cluster-objects.js';
-import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.js';
-import { PolicyCompiler } from './compiler/compiler.js';
+} from './cluster-object-loader.ts';
+import type { PodPort as PolicyPort } from './compiler/cluster-objects.ts';
+import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.ts';
+import { PolicyCompiler } from './compiler/compiler.ts';
 import {
   DELETE_BRIDGE_TABLE_SCRIPT,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
-} from './compiler/render-ruleset.js';
+} from './compiler/render-ruleset.ts';
 import {
   buildStartupRuleset,
   type LocalTrafficMatchMethod,
   type Ruleset,
-} from './compiler/ruleset.js';
-import { DropLog } from './drop-log.js';
-import { DuplicateAddressFinder } from './duplicate-addresses.js';
-import { explainRequest } from './explain-request.js';
-import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.js';
-import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.js';
-import type { buildNetworkPolicyConfig } from './options.js';
-import { PodAddressExchange } from './pod-address-exchange.js';
+} from './compiler/ruleset.ts';
+import { DropLog } from './drop-log.ts';
+import { DuplicateAddressFinder } from './duplicate-addresses.ts';
+import { explainRequest } from './explain-request.ts';
+import { assertNotFinished, explainDrop, qualifyVerdict } from './explain-verdicts.ts';
+import { createEnforcementDelayHistogram, registerPolicyMetrics } from './metrics.ts';
+import type { buildNetworkPolicyConfig } from './options.ts';
+import { PodAddressExchange } from './pod-address-exchange.ts';
 import {
   describePolicyWarnings,
   findUnenforcedPolicies,
   type PolicyWarning,
   PolicyWarningReporter,
-} from './policy-warning-reporter.js';
-import { formatNetworkPolicyReport, type NetworkPolicyReport } from './status-report.js';
+} from './policy-warning-reporter.ts';
+import { formatNetworkPolicyReport, type NetworkPolicyReport } from './status-report.ts';
 
 /** A sysctl that exists only while IPVS is loaded. kube-proxy uses IPVS in some modes. */
 const IPVS_SYSCTL = 'net/ipv4/vs/amemthresh';

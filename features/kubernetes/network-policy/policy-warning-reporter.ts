@@ -6,13 +6,13 @@
  */
 import { hash } from 'node:crypto';
 import * as z from 'zod';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { listApiVersions, listResources } from '../client/api-discovery.js';
-import { hasStatus, type JsonClient, listItems } from '../client/client.js';
-import { createEvent, type ObjectReference } from '../client/events.js';
-import { POLICY_NOT_ENFORCED } from '../problems.js';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { listApiVersions, listResources } from '../client/api-discovery.ts';
+import { hasStatus, type JsonClient, listItems } from '../client/client.ts';
+import { createEvent, type ObjectReference } from '../client/events.ts';
+import { POLICY_NOT_ENFORCED } from '../problems.ts';
 
 export interface PolicyWarning {
   /**

@@ -1,6 +1,6 @@
 /** Defines the network policy status report, and formats it for `weave status npc`. */
-import type { WatchFailure } from '../client/resource-watcher.js';
-import type { BlockedConnectionCount } from './drop-log.js';
+import type { WatchFailure } from '../client/resource-watcher.ts';
+import type { BlockedConnectionCount } from './drop-log.ts';
 
 export interface NetworkPolicyReport {
   readonly version: string;

@@ -23,7 +23,7 @@
  * Source: spec/weave-net-2/kubernetes.md 7.
  */
 
-import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.js';
+import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.ts';
 import {
   type Annotations,
   addPeerToClusterRecord,
@@ -39,7 +39,7 @@ import {
   removeFormerPeerFromClusterRecord,
   removePeerFromClusterRecord,
   reserveAddressRangeTakeover,
-} from './cluster-record.js';
+} from './cluster-record.ts';
 
 export interface StoredClusterRecord {
   readonly annotations: Annotations;

@@ -5,14 +5,14 @@
  */
 
 import * as z from 'zod';
-import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
-import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../client/client.js';
-import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../client/object-fields.js';
-import type { PasswordSecret } from '../options.js';
-import type { StoredClusterRecord } from './address-range-reclaimer.js';
-import { type Annotations, MORE_PEERS, peerNameSchema } from './cluster-record.js';
-import { formatAnnouncement } from './node-list.js';
+import { type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
+import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../client/client.ts';
+import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../client/object-fields.ts';
+import type { PasswordSecret } from '../options.ts';
+import type { StoredClusterRecord } from './address-range-reclaimer.ts';
+import { type Annotations, MORE_PEERS, peerNameSchema } from './cluster-record.ts';
+import { formatAnnouncement } from './node-list.ts';
 
 export const NODES_PATH = '/api/v1/nodes';
 const NAMESPACE = 'kube-system';

@@ -7,7 +7,7 @@
  * Source: spec/weave-net-2/kubernetes.md 7.
  */
 import * as z from 'zod';
-import { sh } from '../../../lib/core/shell.js';
+import { sh } from '../../../lib/core/shell.ts';
 
 const PREFIX = 'kube-peers.weave.works/';
 const PEERS = `${PREFIX}peers`;

@@ -6,9 +6,9 @@
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import * as z from 'zod';
-import { CNI_PLUGIN_NAMES } from '../../../lib/api/host-resource-names.js';
-import { readTextIfExists } from '../../../lib/core/io/tolerant-read.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
+import { CNI_PLUGIN_NAMES } from '../../../lib/api/host-resource-names.ts';
+import { readTextIfExists } from '../../../lib/core/io/tolerant-read.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
 
 const CACHE_DIRECTORY = 'var/lib/cni/results';
 export const PORTMAP_CHAIN = 'CNI-HOSTPORT-';

@@ -6,9 +6,9 @@
  * Source: the status response of containerd's `cri` plugin.
  */
 import { statSync } from 'node:fs';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { findContainerRuntime, resolveInRoot } from '../runtime/cri-client.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { findContainerRuntime, resolveInRoot } from '../runtime/cri-client.ts';
 
 /** The paths of the CNI directories in this container. */
 export interface CniDirectories {

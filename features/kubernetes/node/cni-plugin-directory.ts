@@ -11,17 +11,17 @@ import { createHash } from 'node:crypto';
 import { existsSync, statSync } from 'node:fs';
 import { mkdir, open, readdir, readFile, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { basename, dirname, join, resolve } from 'node:path';
-import { createCniPluginRemover } from '../../../host/removable-resources.js';
+import { createCniPluginRemover } from '../../../host/removable-resources.ts';
 import {
   BUNDLED_LIBC_DIRECTORY,
   CNI_PLUGIN_FILE_PREFIX,
   CNI_PLUGIN_NAMES,
   CNI_REFERENCE_PLUGIN_FILE_PREFIX,
-} from '../../../lib/api/host-resource-names.js';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import type { CniDirectories } from './cni-directories.js';
-import type { HostCommandRunner } from './host-command-runner.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { replaceFile } from '../../../lib/core/io/replace-file.ts';
+import type { CniDirectories } from './cni-directories.ts';
+import type { HostCommandRunner } from './host-command-runner.ts';
 
 const DIGEST_CHARS = 16;
 const NODE_SHEBANG = /^#!.*\bnode$/m;

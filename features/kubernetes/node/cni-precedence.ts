@@ -7,10 +7,10 @@
  */
 
 import * as z from 'zod';
-import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../../lib/api/host-resource-names.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
-import { CNI_NOT_IN_USE } from '../problems.js';
+import { CNI_PLUGIN_NAMES, CONFLIST_FILE } from '../../../lib/api/host-resource-names.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
+import { CNI_NOT_IN_USE } from '../problems.ts';
 
 const CONFIG_NAME = /\.(conf|conflist|json)$/;
 /** Matches CNI meta-plugins, which delegate to other CNI configurations such as Weave Net's. */

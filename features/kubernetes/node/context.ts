@@ -1,21 +1,21 @@
 /** Declares what the parts of a Kubernetes node share, and how they report their checks. */
 
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
-import type { HealthTracker } from '../../../lib/core/health-tracker.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import type { KubernetesClient } from '../client/client.js';
-import type { ResourceWatcher } from '../client/resource-watcher.js';
-import type { Environment, KubernetesConfig, NodeConfig } from '../options.js';
-import type { PodCniOperations } from '../second-network/pod-connector.js';
-import type { ClusterApi } from './cluster-api.js';
-import type { ClusterMembershipController, PeerCommands } from './membership-controller.js';
-import type { NetworkFounding } from './network-founding.js';
-import type { NetworkIdentity } from './network-identity.js';
-import type { NodeFileManager } from './node-file-manager.js';
-import type { PasswordCache, ReadinessFile } from './pod-volume.js';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { HealthTracker } from '../../../lib/core/health-tracker.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import type { KubernetesClient } from '../client/client.ts';
+import type { ResourceWatcher } from '../client/resource-watcher.ts';
+import type { Environment, KubernetesConfig, NodeConfig } from '../options.ts';
+import type { PodCniOperations } from '../second-network/pod-connector.ts';
+import type { ClusterApi } from './cluster-api.ts';
+import type { ClusterMembershipController, PeerCommands } from './membership-controller.ts';
+import type { NetworkFounding } from './network-founding.ts';
+import type { NetworkIdentity } from './network-identity.ts';
+import type { NodeFileManager } from './node-file-manager.ts';
+import type { PasswordCache, ReadinessFile } from './pod-volume.ts';
 /** The services that last for the whole process, which may run several routers in turn. */
 export interface NodeContext {
   readonly config: NodeConfig;

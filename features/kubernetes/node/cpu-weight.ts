@@ -8,8 +8,8 @@ import { execFile } from 'node:child_process';
 import { readFile, writeFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
 
 /** The cgroup v1 shares of one CPU. */
 const SHARES = 1024;

@@ -8,7 +8,7 @@ import {
   hasNodeObject,
   listCurrentPeers,
   type NodeUids,
-} from './cluster-record.js';
+} from './cluster-record.ts';
 
 /**
  * Grace period before a deleted node is removed, in case it was deleted by mistake and is

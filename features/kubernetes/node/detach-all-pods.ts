@@ -6,15 +6,15 @@
  */
 import { rm } from 'node:fs/promises';
 import { basename, join } from 'node:path';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
 import {
   type CachedAttachment,
   PORTMAP_CHAIN,
   PORTMAP_FAMILIES,
   PORTMAP_TABLE,
   readCachedAttachments,
-} from './cni-cache.js';
-import type { HostCommandRunner } from './host-command-runner.js';
+} from './cni-cache.ts';
+import type { HostCommandRunner } from './host-command-runner.ts';
 
 /** The CNI_PATH in which plugins look for other plugins that they delegate to. */
 const DEFAULT_CNI_PATH = '/opt/cni/bin:/usr/lib/cni';

@@ -7,7 +7,7 @@ import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { open } from 'node:fs/promises';
 import { join } from 'node:path';
-import { WeaveError } from '../../../lib/core/errors.js';
+import { WeaveError } from '../../../lib/core/errors.ts';
 
 const TIMEOUT_MS = 30_000;
 const PATH = '/usr/sbin:/usr/bin:/sbin:/bin';

@@ -3,16 +3,16 @@
  * rules only when a pod starts, and a firewall reload removes them. Each rule's comment contains
  * the pod's container ID. Source: containernetworking/plugins, plugins/meta/portmap.
  */
-import { HOST_PORTS_LOST } from '../../../host/problems.js';
-import type { Problem } from '../../../lib/core/problem.js';
+import { HOST_PORTS_LOST } from '../../../host/problems.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
 import {
   type CachedAttachment,
   PORTMAP_CHAIN,
   PORTMAP_FAMILIES,
   PORTMAP_TABLE,
   readCachedAttachments,
-} from './cni-cache.js';
-import type { HostCommandRunner } from './host-command-runner.js';
+} from './cni-cache.ts';
+import type { HostCommandRunner } from './host-command-runner.ts';
 
 export class HostPortCheck {
   readonly #host: Pick<HostCommandRunner, 'root' | 'run'>;

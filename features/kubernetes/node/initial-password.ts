@@ -18,15 +18,15 @@
 
 import { existsSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { hasStoredMembership } from '../../../lib/api/join/io/join-files.js';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { errorFields, WeaveError } from '../../../lib/core/errors.js';
-import { sh } from '../../../lib/core/shell.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import type { PasswordSecret } from '../options.js';
-import { adviseStartingOver, decodeClusterRecord, isFoundingOpen } from './cluster-record.js';
-import type { NodeContext } from './context.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { hasStoredMembership } from '../../../lib/api/join/io/join-files.ts';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { errorFields, WeaveError } from '../../../lib/core/errors.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import type { PasswordSecret } from '../options.ts';
+import { adviseStartingOver, decodeClusterRecord, isFoundingOpen } from './cluster-record.ts';
+import type { NodeContext } from './context.ts';
 
 const RETRY_MS = 2_000;
 

@@ -4,9 +4,9 @@
  * node publishes its own state as a Node condition, and reads the others' from the API server.
  */
 
-import { createEvent } from '../client/events.js';
-import { ISOLATED_CONDITION } from '../client/object-fields.js';
-import type { RunContext } from './context.js';
+import { createEvent } from '../client/events.ts';
+import { ISOLATED_CONDITION } from '../client/object-fields.ts';
+import type { RunContext } from './context.ts';
 
 const INTERVAL_MS = 5_000;
 /**

@@ -5,7 +5,7 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { waitAtMost } from '../../../lib/core/io/waiting.js';
+import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import {
   cidrContains,
   FAMILIES,
@@ -13,29 +13,29 @@ import {
   type Ip,
   ipFamily,
   parseIpOrNull,
-} from '../../../lib/core/ip.js';
-import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import type { KubernetesClient } from '../client/client.js';
-import { parseCidrs } from '../client/object-fields.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
-import type { Environment } from '../options.js';
-import type { PodCniOperations } from '../second-network/pod-connector.js';
-import type { SecondNetworkController } from '../second-network/second-network-controller.js';
-import { type NodeContext, type RouterServices, type RunContext, watchCheck } from './context.js';
-import type { ClusterRouter } from './membership-controller.js';
-import { NetworkFounding } from './network-founding.js';
-import { maintainHostsFile, watchNodeAddresses } from './node-addresses.js';
-import { PasswordSecretSync, rotationError } from './password-secret-sync.js';
-import type { PodRange } from './pod-range.js';
-import { PodSourceMonitor } from './pod-source-monitor.js';
-import { ROUTER_STARTING, type WatchdogResponder } from './pod-volume.js';
+} from '../../../lib/core/ip.ts';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import type { KubernetesClient } from '../client/client.ts';
+import { parseCidrs } from '../client/object-fields.ts';
+import type { WatchedResource } from '../client/resource-watcher.ts';
+import type { Environment } from '../options.ts';
+import type { PodCniOperations } from '../second-network/pod-connector.ts';
+import type { SecondNetworkController } from '../second-network/second-network-controller.ts';
+import { type NodeContext, type RouterServices, type RunContext, watchCheck } from './context.ts';
+import type { ClusterRouter } from './membership-controller.ts';
+import { NetworkFounding } from './network-founding.ts';
+import { maintainHostsFile, watchNodeAddresses } from './node-addresses.ts';
+import { PasswordSecretSync, rotationError } from './password-secret-sync.ts';
+import type { PodRange } from './pod-range.ts';
+import { PodSourceMonitor } from './pod-source-monitor.ts';
+import { ROUTER_STARTING, type WatchdogResponder } from './pod-volume.ts';
 import {
   createRolloutCoordinator,
   REPLACEMENT_POD_WAIT_MS,
   type RolloutCoordinator,
-} from './rollout-coordinator.js';
-import { NodeSetup } from './set-up-node.js';
+} from './rollout-coordinator.ts';
+import { NodeSetup } from './set-up-node.ts';
 
 const MEMBERS_INTERVAL_MS = 10_000;
 const FOUNDING_INTERVAL_MS = 1_000;

@@ -14,29 +14,29 @@
  */
 
 import { EventEmitter, once } from 'node:events';
-import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
-import type { ClusterNodeReport } from '../../../lib/api/status-report.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
-import { waitAtMost } from '../../../lib/core/io/waiting.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import type { KubernetesConfig } from '../options.js';
-import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.js';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.ts';
+import type { ClusterNodeReport } from '../../../lib/api/status-report.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { waitAtMost } from '../../../lib/core/io/waiting.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import type { KubernetesConfig } from '../options.ts';
+import { DELETED_NODES_ADMITTED, NODE_REPLACED } from '../problems.ts';
 import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
-} from './address-range-reclaimer.js';
-import { type ClusterApi, NODES_PATH } from './cluster-api.js';
-import { type ClusterRecord, decodeClusterRecord } from './cluster-record.js';
+} from './address-range-reclaimer.ts';
+import { type ClusterApi, NODES_PATH } from './cluster-api.ts';
+import { type ClusterRecord, decodeClusterRecord } from './cluster-record.ts';
 import {
   type ClusterMembershipSnapshot,
   DeletedNodeTracker,
   listUncertifiedNodes,
-} from './deleted-node-tracker.js';
-import { NodeList, type NodeState } from './node-list.js';
+} from './deleted-node-tracker.ts';
+import { NodeList, type NodeState } from './node-list.ts';
 
 export interface PeerCommands {
   /** Adds or replaces the peer addresses that the router dials. */

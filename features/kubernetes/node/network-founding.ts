@@ -4,10 +4,10 @@
  * README.md explains why this is safe.
  */
 
-import type { IpamClient } from '../../../ipam/io/ipam-client.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import type { StoredClusterRecord } from './address-range-reclaimer.js';
+import type { IpamClient } from '../../../ipam/io/ipam-client.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import type { StoredClusterRecord } from './address-range-reclaimer.ts';
 import {
   type Annotations,
   adviseStartingOver,
@@ -18,8 +18,8 @@ import {
   NEW_CLUSTER,
   REFUSES_LEGACY,
   START_OVER,
-} from './cluster-record.js';
-import type { IdentityDeps, NetworkIdentity } from './network-identity.js';
+} from './cluster-record.ts';
+import type { IdentityDeps, NetworkIdentity } from './network-identity.ts';
 
 /** How long a node that reaches no other node leaves the founding to one that does. */
 const ISOLATED_FOUNDER_DELAY_MS = 10_000;

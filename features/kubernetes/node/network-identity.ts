@@ -7,14 +7,14 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { DurableFile } from '../../../lib/core/io/durable-file.js';
-import { hasStatus } from '../client/client.js';
-import type { Environment, KubernetesConfig } from '../options.js';
-import type { StoredClusterRecord } from './address-range-reclaimer.js';
-import type { ClusterApi } from './cluster-api.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { DurableFile } from '../../../lib/core/io/durable-file.ts';
+import { hasStatus } from '../client/client.ts';
+import type { Environment, KubernetesConfig } from '../options.ts';
+import type { StoredClusterRecord } from './address-range-reclaimer.ts';
+import type { ClusterApi } from './cluster-api.ts';
 import {
   type Annotations,
   decodeClusterRecord,
@@ -22,9 +22,9 @@ import {
   NEW_CLUSTER,
   REFUSES_LEGACY,
   START_OVER,
-} from './cluster-record.js';
-import type { ClusterMembershipController } from './membership-controller.js';
-import type { NodeFileManager } from './node-file-manager.js';
+} from './cluster-record.ts';
+import type { ClusterMembershipController } from './membership-controller.ts';
+import type { NodeFileManager } from './node-file-manager.ts';
 
 const API_RETRY_MS = 1_000;
 

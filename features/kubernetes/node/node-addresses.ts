@@ -5,16 +5,16 @@
 
 import { open } from 'node:fs/promises';
 import { join } from 'node:path';
-import { errorCode } from '../../../lib/core/errors.js';
-import { type Cidr, cidrContains, isPrivateAddress, parseIpOrNull } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { type HostEndpoints, isPublicIpv4 } from '../../../mesh/pair/host-endpoints.js';
-import { NODE_ADDRESS_AMBIGUOUS } from '../problems.js';
-import { type RunContext, watchCheck } from './context.js';
-import type { NodeState } from './node-list.js';
-import { groupByAddress } from './node-routes.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { type Cidr, cidrContains, isPrivateAddress, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import { type HostEndpoints, isPublicIpv4 } from '../../../mesh/pair/host-endpoints.ts';
+import { NODE_ADDRESS_AMBIGUOUS } from '../problems.ts';
+import { type RunContext, watchCheck } from './context.ts';
+import type { NodeState } from './node-list.ts';
+import { groupByAddress } from './node-routes.ts';
 
 const HOSTS_FILE = '/etc/kubernetes/weave-hosts';
 const UPDATE_INTERVAL_MS = 2_000;

@@ -8,8 +8,8 @@ import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { createCniConfigRemover } from '../../../host/removable-resources.js';
-import { findConflistProblems, updateConflist } from '../../../lib/api/cni-conflist-update.js';
+import { createCniConfigRemover } from '../../../host/removable-resources.ts';
+import { findConflistProblems, updateConflist } from '../../../lib/api/cni-conflist-update.ts';
 import {
   CONFLIST_FILE,
   DEFAULT_BRIDGE_NAME,
@@ -19,20 +19,20 @@ import {
   NODE_SET_UP_MARKER_FILE,
   StateFileName,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../../lib/api/host-resource-names.js';
-import { createSpoolDirectory } from '../../../lib/api/io/cni-spool.js';
-import { WeaveError } from '../../../lib/core/errors.js';
-import { DurableFile } from '../../../lib/core/io/durable-file.js';
-import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { readTextIfExists } from '../../../lib/core/io/tolerant-read.js';
-import { type Cidr, isIpv6, isLinkLocal } from '../../../lib/core/ip.js';
-import type { Logger } from '../../../lib/core/log.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
-import type { Environment, NodeConfig } from '../options.js';
-import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../problems.js';
-import { type CniDirectories, findCniDirectories } from './cni-directories.js';
-import { CniPluginDirectory } from './cni-plugin-directory.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { createSpoolDirectory } from '../../../lib/api/io/cni-spool.ts';
+import { WeaveError } from '../../../lib/core/errors.ts';
+import { DurableFile } from '../../../lib/core/io/durable-file.ts';
+import { replaceFile } from '../../../lib/core/io/replace-file.ts';
+import { readTextIfExists } from '../../../lib/core/io/tolerant-read.ts';
+import { type Cidr, isIpv6, isLinkLocal } from '../../../lib/core/ip.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.ts';
+import type { Environment, NodeConfig } from '../options.ts';
+import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../problems.ts';
+import { type CniDirectories, findCniDirectories } from './cni-directories.ts';
+import { CniPluginDirectory } from './cni-plugin-directory.ts';
 import {
   type CniConfigFile,
   findInvalidCniConfig,
@@ -40,10 +40,10 @@ import {
   getMultusDisabledWarning,
   hasOtherCniConfig,
   usesMultus,
-} from './cni-precedence.js';
-import { detachAllPods } from './detach-all-pods.js';
-import { HostCommandRunner } from './host-command-runner.js';
-import { HostPortCheck } from './host-port-check.js';
+} from './cni-precedence.ts';
+import { detachAllPods } from './detach-all-pods.ts';
+import { HostCommandRunner } from './host-command-runner.ts';
+import { HostPortCheck } from './host-port-check.ts';
 
 const DEFAULT_PLUGIN = '/usr/local/lib/weave-net/weave-net';
 /**

@@ -14,16 +14,16 @@ import {
   isIpv6,
   isPrivateAddress,
   parseIpOrNull,
-} from '../../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
-import { selectEndpoints } from '../../../mesh/pair/host-endpoints.js';
+} from '../../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
+import { selectEndpoints } from '../../../mesh/pair/host-endpoints.ts';
 import {
   BRIDGE_ADDRESS_ANNOTATION,
   conditionsSchema,
   ISOLATED_CONDITION,
-} from '../client/object-fields.js';
-import type { ReflectorSink } from '../client/reflector.js';
-import type { NodeUids } from './cluster-record.js';
+} from '../client/object-fields.ts';
+import type { ReflectorSink } from '../client/reflector.ts';
+import type { NodeUids } from './cluster-record.ts';
 
 const nodeSchema = z.object({
   metadata: z.object({

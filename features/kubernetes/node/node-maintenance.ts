@@ -17,18 +17,18 @@
  */
 
 import { join } from 'node:path';
-import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.js';
-import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { formatCidr, networkOf, parseCidr, stripPrefixLength } from '../../../lib/core/ip.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { CNI_NOT_IN_USE, PODS_BLOCKED } from '../problems.js';
-import { findContainerRuntime } from '../runtime/cri-client.js';
-import { readCachedAttachments } from './cni-cache.js';
-import type { NodeCheck, RunContext } from './context.js';
-import type { NodeFileManager } from './node-file-manager.js';
-import { listAddressesToAnnounce } from './node-routes.js';
+import { API_WRITE_REQUEST_TIMEOUT_MS } from '../../../lib/api/transport.ts';
+import { EXPOSE_PSEUDO_CONTAINER_ID } from '../../../lib/api/workload-endpoints.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { formatCidr, networkOf, parseCidr, stripPrefixLength } from '../../../lib/core/ip.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import { CNI_NOT_IN_USE, PODS_BLOCKED } from '../problems.ts';
+import { findContainerRuntime } from '../runtime/cri-client.ts';
+import { readCachedAttachments } from './cni-cache.ts';
+import type { NodeCheck, RunContext } from './context.ts';
+import type { NodeFileManager } from './node-file-manager.ts';
+import { listAddressesToAnnounce } from './node-routes.ts';
 
 export class NodeMaintenance {
   readonly #context: RunContext;

@@ -6,14 +6,14 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.js';
-import { getOrInsert } from '../../../lib/core/caches.js';
-import { type Ip, ipFamily, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
-import { isValidRemote } from '../../../mesh/topology/link-address.js';
-import { type RunContext, watchCheck } from './context.js';
-import type { NodeState } from './node-list.js';
+import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
+import { getOrInsert } from '../../../lib/core/caches.ts';
+import { type Ip, ipFamily, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
+import { isValidRemote } from '../../../mesh/topology/link-address.ts';
+import { type RunContext, watchCheck } from './context.ts';
+import type { NodeState } from './node-list.ts';
 
 /** The interval is short, because a new node's pods get no replies from a node that lags. */
 const UPDATE_INTERVAL_MS = 1_000;

@@ -12,21 +12,21 @@
  * Each read of the Secret decides a `SecretState`, and `#reconcile` then acts on it.
  */
 
-import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';
+import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.ts';
 import {
   parseNetworkPassword,
   unwrapGeneratedPassword,
-} from '../../../lib/core/crypto/network-password.js';
-import { errorText, RequestError } from '../../../lib/core/errors.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import type { PasswordSecret } from '../options.js';
-import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.js';
-import type { RotationNote, StoredPassword } from './cluster-api.js';
-import type { RunContext } from './context.js';
-import { adviseRecreatingSecret } from './initial-password.js';
+} from '../../../lib/core/crypto/network-password.ts';
+import { errorText, RequestError } from '../../../lib/core/errors.ts';
+import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import type { PasswordSecret } from '../options.ts';
+import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.ts';
+import type { RotationNote, StoredPassword } from './cluster-api.ts';
+import type { RunContext } from './context.ts';
+import { adviseRecreatingSecret } from './initial-password.ts';
 
 /**
  * The average interval between periodic reads of the password Secret in the whole cluster. Each

@@ -5,10 +5,10 @@
  */
 
 import * as z from 'zod';
-import { readTunnelRoutes } from '../../../host/linux/other-tunnels.js';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import { DurableFile } from '../../../lib/core/io/durable-file.js';
+import { readTunnelRoutes } from '../../../host/linux/other-tunnels.ts';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.ts';
+import { DurableFile } from '../../../lib/core/io/durable-file.ts';
 import {
   type Cidr,
   cidrCovers,
@@ -16,16 +16,16 @@ import {
   formatCidr,
   isIpv6,
   networkOf,
-} from '../../../lib/core/ip.js';
-import { DERIVED_IPV6_PREFIX_BITS, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.js';
-import type { IpamConfig } from '../../../workloads/addresses/options.js';
-import { parseCidrs } from '../client/object-fields.js';
-import { POD_RANGE_DIFFERS } from '../problems.js';
-import { ClusterApi } from './cluster-api.js';
-import { type Annotations, adviseStartingOver, isFoundingOpen } from './cluster-record.js';
-import type { NodeCheck, NodeContext } from './context.js';
+} from '../../../lib/core/ip.ts';
+import { DERIVED_IPV6_PREFIX_BITS, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.ts';
+import type { IpamConfig } from '../../../workloads/addresses/options.ts';
+import { parseCidrs } from '../client/object-fields.ts';
+import { POD_RANGE_DIFFERS } from '../problems.ts';
+import { ClusterApi } from './cluster-api.ts';
+import { type Annotations, adviseStartingOver, isFoundingOpen } from './cluster-record.ts';
+import type { NodeCheck, NodeContext } from './context.ts';
 
 const ANNOTATION = 'weave-net/pod-range';
 /** How often to check the ConfigMap while the number of nodes stays the same. */

@@ -4,18 +4,18 @@
  */
 
 import * as z from 'zod';
-import type { PortSecurity } from '../../../host/firewall/port-security.js';
-import type { PodBridgePort } from '../../../host/firewall/port-security-set-elements.js';
-import { nextBackoffMs } from '../../../lib/core/backoff.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { FIREWALL_RESTRICTS } from '../../../lib/core/problems.js';
-import { joinLabels } from '../../../lib/core/untrusted-text.js';
-import { type JsonClient, listItems } from '../client/client.js';
-import { createEvent, type ObjectReference } from '../client/events.js';
-import { getPodRuntimeUid, STATIC_POD_UID_ANNOTATION } from '../client/object-fields.js';
+import type { PortSecurity } from '../../../host/firewall/port-security.ts';
+import type { PodBridgePort } from '../../../host/firewall/port-security-set-elements.ts';
+import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
+import { FIREWALL_RESTRICTS } from '../../../lib/core/problems.ts';
+import { joinLabels } from '../../../lib/core/untrusted-text.ts';
+import { type JsonClient, listItems } from '../client/client.ts';
+import { createEvent, type ObjectReference } from '../client/events.ts';
+import { getPodRuntimeUid, STATIC_POD_UID_ANNOTATION } from '../client/object-fields.ts';
 
 /** The backoff for listing the pods while a port's pod is not among them. */
 const LOOKUP_BACKOFF = { firstMs: 1_000, maxMs: 60_000 };

@@ -5,9 +5,9 @@
 
 import { mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
-import { PeriodicTask } from '../../../lib/core/io/periodic-task.js';
-import { replaceFile } from '../../../lib/core/io/replace-file.js';
-import { readTextIfExists, readTextOrNull } from '../../../lib/core/io/tolerant-read.js';
+import { PeriodicTask } from '../../../lib/core/io/periodic-task.ts';
+import { replaceFile } from '../../../lib/core/io/replace-file.ts';
+import { readTextIfExists, readTextOrNull } from '../../../lib/core/io/tolerant-read.ts';
 
 /** Why the node is not ready while no router is running. */
 export const ROUTER_STARTING = 'the router is starting';

@@ -4,10 +4,10 @@
  */
 
 import * as z from 'zod';
-import { type JsonClient, listItems } from '../client/client.js';
-import { conditionsSchema, podsPath } from '../client/object-fields.js';
-import { NODES_PATH, POD_LABEL } from './cluster-api.js';
-import { podUsageSchema, quantitiesSchema } from './node-capacity.js';
+import { type JsonClient, listItems } from '../client/client.ts';
+import { conditionsSchema, podsPath } from '../client/object-fields.ts';
+import { NODES_PATH, POD_LABEL } from './cluster-api.ts';
+import { podUsageSchema, quantitiesSchema } from './node-capacity.ts';
 
 /**
  * The label that the DaemonSet's pod anti-affinity rule matches. It must be removed before the old

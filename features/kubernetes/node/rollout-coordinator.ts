@@ -12,15 +12,15 @@
  */
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { podsPath } from '../client/object-fields.js';
-import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.js';
-import { UPDATE_BLOCKED } from '../problems.js';
-import { POD_LABEL } from './cluster-api.js';
-import { type NodeContext, type RunContext, watchCheck } from './context.js';
-import { findShortages } from './node-capacity.js';
-import { parseRolloutPod, RolloutApi, type RolloutPod, UNSCHEDULED } from './rollout-api.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { podsPath } from '../client/object-fields.ts';
+import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.ts';
+import { UPDATE_BLOCKED } from '../problems.ts';
+import { POD_LABEL } from './cluster-api.ts';
+import { type NodeContext, type RunContext, watchCheck } from './context.ts';
+import { findShortages } from './node-capacity.ts';
+import { parseRolloutPod, RolloutApi, type RolloutPod, UNSCHEDULED } from './rollout-api.ts';
 
 const ROLLOUT_INTERVAL_MS = 1_000;
 /**

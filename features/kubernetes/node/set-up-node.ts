@@ -9,26 +9,26 @@
  */
 
 import { setTimeout as delay } from 'node:timers/promises';
-import { nextBackoffMs } from '../../../lib/core/backoff.js';
-import { errorCode, errorText } from '../../../lib/core/errors.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { FIREWALL_BLOCKS } from '../../../lib/core/problems.js';
-import { sh } from '../../../lib/core/shell.js';
-import { PODS_BLOCKED } from '../problems.js';
-import type { SecondNetworkController } from '../second-network/second-network-controller.js';
-import { type RunContext, watchCheck } from './context.js';
-import { monitorIsolation } from './isolation-monitor.js';
-import type { NodeFileManager } from './node-file-manager.js';
+import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { FIREWALL_BLOCKS } from '../../../lib/core/problems.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { PODS_BLOCKED } from '../problems.ts';
+import type { SecondNetworkController } from '../second-network/second-network-controller.ts';
+import { type RunContext, watchCheck } from './context.ts';
+import { monitorIsolation } from './isolation-monitor.ts';
+import type { NodeFileManager } from './node-file-manager.ts';
 import {
   exposeBridge,
   findNotReadyReason,
   listExposedCidrs,
   NodeMaintenance,
   recreateDetachedPods,
-} from './node-maintenance.js';
-import { listAddressesToAnnounce, startNodeRouting } from './node-routes.js';
-import type { PodRange } from './pod-range.js';
+} from './node-maintenance.ts';
+import { listAddressesToAnnounce, startNodeRouting } from './node-routes.ts';
+import type { PodRange } from './pod-range.ts';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;

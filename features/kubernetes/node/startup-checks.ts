@@ -1,7 +1,7 @@
 /** Checks that a router can run on this node, and that its range suits the cluster. */
 
 import { readlinkSync } from 'node:fs';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -11,12 +11,12 @@ import {
   isIpv6,
   networkOf,
   parseIpOrNull,
-} from '../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { listLocalAddresses } from '../../../lib/sys/netlink/rtnetlink.js';
-import type { IpamConfig } from '../../../workloads/addresses/options.js';
-import { parseCidrs } from '../client/object-fields.js';
-import type { NodeContext } from './context.js';
+} from '../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { listLocalAddresses } from '../../../lib/sys/netlink/rtnetlink.ts';
+import type { IpamConfig } from '../../../workloads/addresses/options.ts';
+import { parseCidrs } from '../client/object-fields.ts';
+import type { NodeContext } from './context.ts';
 
 /**
  * Checks whether a router can start on this node. Returns null if it can, or otherwise a message

@@ -18,10 +18,10 @@ import {
   toBinary,
 } from '@bufbuild/protobuf';
 import * as z from 'zod';
-import { ByteReader, ByteWriter } from '../../../lib/core/bytes.js';
-import { errorText, WeaveError } from '../../../lib/core/errors.js';
-import { readLinkOrNull } from '../../../lib/core/io/tolerant-read.js';
-import { RuntimeService } from './generated/cri_pb.js';
+import { ByteReader, ByteWriter } from '../../../lib/core/bytes.ts';
+import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { readLinkOrNull } from '../../../lib/core/io/tolerant-read.ts';
+import { RuntimeService } from './generated/cri_pb.ts';
 
 const TIMEOUT_MS = 10_000;
 /** Maximum response size. It is ample for the few hundred pods that a node can run. */

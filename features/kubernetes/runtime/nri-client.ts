@@ -4,11 +4,11 @@
  */
 
 import { connect, type Socket } from 'node:net';
-import { nextBackoffMs } from '../../../lib/core/backoff.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorCode, errorText } from '../../../lib/core/errors.js';
-import type { Sandbox } from './cri-client.js';
-import { type NriAction, NriSession } from './nri-session.js';
+import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import type { Sandbox } from './cri-client.ts';
+import { type NriAction, NriSession } from './nri-session.ts';
 
 /** The NRI plugin name that appears in the runtime's log. */
 const PLUGIN_NAME = 'weave-net';

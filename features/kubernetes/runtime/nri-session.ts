@@ -11,8 +11,8 @@
  * Source: containerd/nri pkg/adaptation/plugin.go.
  */
 import { create, fromBinary, type MessageInitShape, toBinary } from '@bufbuild/protobuf';
-import { errorText } from '../../../lib/core/errors.js';
-import type { Sandbox } from './cri-client.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import type { Sandbox } from './cri-client.ts';
 import {
   ConfigureRequestSchema,
   ConfigureResponseSchema,
@@ -22,9 +22,9 @@ import {
   StateChangeEventSchema,
   SynchronizeRequestSchema,
   SynchronizeResponseSchema,
-} from './generated/nri_pb.js';
-import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.js';
-import { encodeTtrpc, type TtrpcMessage, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.js';
+} from './generated/nri_pb.ts';
+import { RequestSchema, ResponseSchema } from './generated/ttrpc_pb.ts';
+import { encodeTtrpc, type TtrpcMessage, TtrpcMessageType, TtrpcReader } from './ttrpc-framing.ts';
 
 /**
  * An NRI connection multiplexes two streams. Stream 1 carries the container runtime's requests and

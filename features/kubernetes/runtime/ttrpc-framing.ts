@@ -9,8 +9,8 @@
  *    frame    stream ID (4), payload length (4), payload
  *    message  payload length (4), call ID (4, always odd), type (1), flags (1), payload
  */
-import { ByteReader, ByteWriter } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
+import { ByteReader, ByteWriter } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
 
 const FRAME_HEADER_BYTES = 8;
 const MESSAGE_HEADER_BYTES = 10;

@@ -7,11 +7,11 @@
 
 import { hash } from 'node:crypto';
 import * as z from 'zod';
-import { ignoreStatus, type JsonClient, listItems } from '../client/client.js';
-import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.js';
-import { identitySchema, ObjectCache } from './local-pod-cache.js';
-import { MAX_CONCURRENT_API_REQUESTS, runWithConcurrencyLimit } from './pod-api.js';
-import type { LocalPodWithInterfaces } from './pod-reconciler.js';
+import { ignoreStatus, type JsonClient, listItems } from '../client/client.ts';
+import { POD_NETWORK_ANNOTATION } from '../client/second-network-annotation.ts';
+import { identitySchema, ObjectCache } from './local-pod-cache.ts';
+import { MAX_CONCURRENT_API_REQUESTS, runWithConcurrencyLimit } from './pod-api.ts';
+import type { LocalPodWithInterfaces } from './pod-reconciler.ts';
 
 /** The API server's limit on the number of endpoints in one EndpointSlice. */
 const MAX_ENDPOINTS = 1000;

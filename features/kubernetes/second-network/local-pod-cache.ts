@@ -4,9 +4,9 @@ import {
   conditionsSchema,
   getPodRuntimeUid,
   STATIC_POD_UID_ANNOTATION,
-} from '../client/object-fields.js';
-import type { ReflectorSink } from '../client/reflector.js';
-import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.js';
+} from '../client/object-fields.ts';
+import type { ReflectorSink } from '../client/reflector.ts';
+import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.ts';
 
 export const identitySchema = z.object({
   name: z.string(),

@@ -2,10 +2,10 @@
  * Parses a pod's second-network annotation. The value is `true`, or any combination of an IP
  * address, a MAC address and an interface name, such as `198.18.0.7, 02:00:00:00:00:07, lan0`.
  */
-import { CNI_INTERFACE_NAME_PATTERN } from '../../../lib/api/cni-endpoint.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { parseIpOrNull } from '../../../lib/core/ip.js';
-import { toSafeWord } from '../../../lib/core/untrusted-text.js';
+import { CNI_INTERFACE_NAME_PATTERN } from '../../../lib/api/cni-endpoint.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { parseIpOrNull } from '../../../lib/core/ip.ts';
+import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
 
 /**
  * The settings that a pod requests for its Weave Net interface. If a field is null, the router

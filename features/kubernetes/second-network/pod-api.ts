@@ -1,10 +1,10 @@
 /** Writes pod status conditions for the second network to the API server. */
 
-import { errorText } from '../../../lib/core/errors.js';
-import { hasStatus, type KubernetesClient } from '../client/client.js';
-import { formatNow, podsPath } from '../client/object-fields.js';
-import type { PodCondition } from '../client/second-network-annotation.js';
-import type { LocalPod } from './local-pod-cache.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import { hasStatus, type KubernetesClient } from '../client/client.ts';
+import { formatNow, podsPath } from '../client/object-fields.ts';
+import type { PodCondition } from '../client/second-network-annotation.ts';
+import type { LocalPod } from './local-pod-cache.ts';
 
 /**
  * Maximum number of concurrent requests to the API server. A node may start a hundred pods after a

@@ -7,13 +7,13 @@ import {
   type CniReply,
   formatCniAttachmentId,
   formatPodId,
-} from '../../../lib/api/cni-endpoint.js';
-import { MULTICAST_NETWORK } from '../../../lib/core/cidr-validation.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import type { CniService } from '../../../workloads/cni/index.js';
-import { NETWORK_NAME, type PodInterface } from '../client/second-network-annotation.js';
-import type { Sandbox } from '../runtime/cri-client.js';
-import type { PodInterfaceRequest } from './parse-annotation.js';
+} from '../../../lib/api/cni-endpoint.ts';
+import { MULTICAST_NETWORK } from '../../../lib/core/cidr-validation.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import type { CniService } from '../../../workloads/cni/index.ts';
+import { NETWORK_NAME, type PodInterface } from '../client/second-network-annotation.ts';
+import type { Sandbox } from '../runtime/cri-client.ts';
+import type { PodInterfaceRequest } from './parse-annotation.ts';
 
 /**
  * The CNI configuration for a pod's additional Weave Net interface. It leaves the pod's `eth0`,

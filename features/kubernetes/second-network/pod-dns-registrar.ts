@@ -3,12 +3,12 @@
  * network can resolve them.
  */
 
-import { parseAddressRecord } from '../../../dns/record-data.js';
-import { parseHostName } from '../../../lib/core/domain-name.js';
-import { createValidatorFromParser } from '../../../lib/core/untrusted-text.js';
-import type { NameService } from '../../../workloads/names/name-service.js';
-import { runWithConcurrencyLimit } from './pod-api.js';
-import type { LocalPodWithInterfaces } from './pod-reconciler.js';
+import { parseAddressRecord } from '../../../dns/record-data.ts';
+import { parseHostName } from '../../../lib/core/domain-name.ts';
+import { createValidatorFromParser } from '../../../lib/core/untrusted-text.ts';
+import type { NameService } from '../../../workloads/names/name-service.ts';
+import { runWithConcurrencyLimit } from './pod-api.ts';
+import type { LocalPodWithInterfaces } from './pod-reconciler.ts';
 
 /**
  * The prefix that is added to a pod's UID to form the owner ID of its DNS records. It distinguishes

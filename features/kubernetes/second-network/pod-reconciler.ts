@@ -5,17 +5,17 @@
  * does no I/O.
  */
 
-import { parseCniAttachmentId } from '../../../lib/api/cni-endpoint.js';
-import { nextBackoffMs } from '../../../lib/core/backoff.js';
-import { errorText } from '../../../lib/core/errors.js';
+import { parseCniAttachmentId } from '../../../lib/api/cni-endpoint.ts';
+import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import { errorText } from '../../../lib/core/errors.ts';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
   type PodCondition,
   type PodInterface,
-} from '../client/second-network-annotation.js';
-import type { LocalPod } from './local-pod-cache.js';
-import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
+} from '../client/second-network-annotation.ts';
+import type { LocalPod } from './local-pod-cache.ts';
+import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.ts';
 
 const RETRY_BACKOFF = { firstMs: 1_000, maxMs: 30_000 };
 /**

@@ -12,36 +12,36 @@
  */
 
 import { join } from 'node:path';
-import { formatPodId } from '../../../lib/api/cni-endpoint.js';
-import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
-import type { Env } from '../../../lib/core/env.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { SerialQueue } from '../../../lib/core/promises.js';
-import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import type { KubernetesClient } from '../client/client.js';
-import { createEvent } from '../client/events.js';
-import type { WatchedResource } from '../client/resource-watcher.js';
-import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.js';
-import type { KubernetesConfig, NodeConfig } from '../options.js';
-import { type CriClient, findContainerRuntime, type Sandbox } from '../runtime/cri-client.js';
-import { NriClient, type NriListener } from '../runtime/nri-client.js';
+import { formatPodId } from '../../../lib/api/cni-endpoint.ts';
+import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import { SerialQueue } from '../../../lib/core/promises.ts';
+import type { AttachedPodInterface } from '../../../workloads/cni/pod-network.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import type { KubernetesClient } from '../client/client.ts';
+import { createEvent } from '../client/events.ts';
+import type { WatchedResource } from '../client/resource-watcher.ts';
+import { POD_NETWORK_ANNOTATION, type PodInterface } from '../client/second-network-annotation.ts';
+import type { KubernetesConfig, NodeConfig } from '../options.ts';
+import { type CriClient, findContainerRuntime, type Sandbox } from '../runtime/cri-client.ts';
+import { NriClient, type NriListener } from '../runtime/nri-client.ts';
 import {
   AnnotatedServiceCache,
   buildEndpointSlices,
   EndpointSliceWriter,
-} from './endpoint-slices.js';
-import { type LocalPod, LocalPodCache } from './local-pod-cache.js';
-import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.js';
+} from './endpoint-slices.ts';
+import { type LocalPod, LocalPodCache } from './local-pod-cache.ts';
+import { type PodInterfaceRequest, parseNetworkAnnotation } from './parse-annotation.ts';
 import {
   MAX_CONCURRENT_API_REQUESTS,
   runWithConcurrencyLimit,
   setPodCondition,
-} from './pod-api.js';
-import { type PodCniOperations, PodConnector } from './pod-connector.js';
-import { PodDnsRegistrar } from './pod-dns-registrar.js';
-import { LeakedAttachmentTracker, type PodReconcilePlan, PodReconciler } from './pod-reconciler.js';
+} from './pod-api.ts';
+import { type PodCniOperations, PodConnector } from './pod-connector.ts';
+import { PodDnsRegistrar } from './pod-dns-registrar.ts';
+import { LeakedAttachmentTracker, type PodReconcilePlan, PodReconciler } from './pod-reconciler.ts';
 
 const RECONCILE_INTERVAL_MS = 500;
 /**

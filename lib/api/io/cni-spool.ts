@@ -6,10 +6,10 @@
 import { hash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { errorCode } from '../../core/errors.js';
-import { writeAndRenameSync } from '../../core/io/replace-file.js';
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { parseJsonOrNull } from '../../core/untrusted-text.js';
+import { errorCode } from '../../core/errors.ts';
+import { writeAndRenameSync } from '../../core/io/replace-file.ts';
+import { readTextOrNull } from '../../core/io/tolerant-read.ts';
+import { parseJsonOrNull } from '../../core/untrusted-text.ts';
 
 const EXTENSION = '.json';
 

@@ -2,7 +2,7 @@
 
 import { createRequire } from 'node:module';
 import type { Document, SchemaOptions } from 'yaml';
-import { MAX_NESTING_DEPTH } from '../../core/limits.js';
+import { MAX_NESTING_DEPTH } from '../../core/limits.ts';
 
 /** Loads the YAML library on demand, because that takes about 0.1 s and 9 MB of memory. */
 export const loadYaml = () => createRequire(import.meta.url)('yaml') as typeof import('yaml');

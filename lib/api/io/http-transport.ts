@@ -5,9 +5,9 @@
 
 import { request as httpRequest } from 'node:http';
 import { connect } from 'node:net';
-import { errorCode } from '../../core/errors.js';
-import { CHANGED_HEADER } from '../../core/http/json-endpoint.js';
-import { type ApiAddress, formatApiAddress } from '../router-address.js';
+import { errorCode } from '../../core/errors.ts';
+import { CHANGED_HEADER } from '../../core/http/json-endpoint.ts';
+import { type ApiAddress, formatApiAddress } from '../router-address.ts';
 import {
   API_CONNECT_TIMEOUT_MS,
   API_RESPONSE_TIMEOUT_MS,
@@ -19,8 +19,8 @@ import {
   type RequestFailureReason,
   type RouterApiTransport,
   RouterUnreachableError,
-} from '../transport.js';
-import { isTcpListenerTrusted } from './tcp-listener-trust.js';
+} from '../transport.ts';
+import { isTcpListenerTrusted } from './tcp-listener-trust.ts';
 
 /** A loopback port refuses a connection immediately, unless a firewall drops the attempt. */
 const REFUSAL_WAIT_MS = 20;

@@ -4,7 +4,7 @@
  * Source: systemd.unit(5).
  */
 import { existsSync, readdirSync, readFileSync, readlinkSync } from 'node:fs';
-import { isWeaveRouterUnit } from '../host-resource-names.js';
+import { isWeaveRouterUnit } from '../host-resource-names.ts';
 
 export const SERVICE_UNIT = 'weave.service';
 const LOCAL_UNIT_DIR = '/etc/systemd/system';

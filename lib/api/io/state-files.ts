@@ -1,6 +1,6 @@
 /** Lists and deletes the router's state files on this host. */
 import { existsSync, readdirSync, rmSync } from 'node:fs';
-import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFileName } from '../host-resource-names.js';
+import { DRY_RUN_DIRECTORY, LEGACY_DATABASE_FILES, StateFileName } from '../host-resource-names.ts';
 
 /**
  * Returns the paths of the files to delete in order to erase the router's state, including backups.

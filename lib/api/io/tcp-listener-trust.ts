@@ -4,7 +4,7 @@
  * response. Such a response could make the command write the password to another file, or inject
  * code into the output of `weave dns-args`.
  */
-import { readSocketsOrNone, SocketState } from '../../core/io/socket-table.js';
+import { readSocketsOrNone, SocketState } from '../../core/io/socket-table.ts';
 
 /**
  * Reports whether a TCP port has at least one listening socket, and all such sockets belong to root

@@ -26,28 +26,28 @@
  * The router first sends its usual peer greeting ("weave" and two bytes), which the host skips.
  */
 
-import { concatBytes, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.js';
-import { deriveKey } from '../../core/crypto/cpace.js';
+import { concatBytes, decodeUtf8, encodeUtf8, equalBytes } from '../../core/bytes.ts';
+import { deriveKey } from '../../core/crypto/cpace.ts';
 import {
   computeHostId,
   type HostKey,
   SIGNATURE_BYTES,
   SIGNING_KEY_BYTES,
-} from '../../core/crypto/host-key.js';
-import { KeyDerivationLabel, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.js';
-import { HOST_ID_BYTES } from '../../core/crypto/sizes.js';
-import { toDnsLabel } from '../../core/domain-name.js';
-import { DecodeError, ProtocolError } from '../../core/errors.js';
+} from '../../core/crypto/host-key.ts';
+import { KeyDerivationLabel, NOISE_XX_PATTERN, NoiseHandshake } from '../../core/crypto/noise.ts';
+import { HOST_ID_BYTES } from '../../core/crypto/sizes.ts';
+import { toDnsLabel } from '../../core/domain-name.ts';
+import { DecodeError, ProtocolError } from '../../core/errors.ts';
 import {
   type PeerName,
   peerNameFromBytes,
   peerNameToBytes,
   UNKNOWN_PEER,
-} from '../../core/peer-name.js';
-import type { Random } from '../../core/random.js';
-import { isSafeWord } from '../../core/untrusted-text.js';
-import type { NetworkWideOptions } from './join-endpoints.js';
-import { type JoinToken, TOKEN_ID_BYTES } from './token.js';
+} from '../../core/peer-name.ts';
+import type { Random } from '../../core/random.ts';
+import { isSafeWord } from '../../core/untrusted-text.ts';
+import type { NetworkWideOptions } from './join-endpoints.ts';
+import { type JoinToken, TOKEN_ID_BYTES } from './token.ts';
 
 /** The first bytes sent by a joining host. */
 export const JOIN_GREETING = encodeUtf8('wjoin');

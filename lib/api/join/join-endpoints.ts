@@ -2,7 +2,7 @@
  * `POST /join-token` issues a token with which new hosts can join, and `POST /join` makes a running
  * router redeem one. Weave Net 2 has no such routes.
  */
-import { defineGetEndpoint, definePostEndpoint } from '../../core/http/json-endpoint.js';
+import { defineGetEndpoint, definePostEndpoint } from '../../core/http/json-endpoint.ts';
 
 export const JOIN_TOKEN_ENDPOINT = definePostEndpoint<JoinTokenRequest, JoinTokenReply>(
   '/join-token',

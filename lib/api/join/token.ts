@@ -8,10 +8,10 @@
  */
 
 import { createHmac } from 'node:crypto';
-import { concatBytes, equalBytes, toHex } from '../../core/bytes.js';
-import { HOST_ID_BYTES } from '../../core/crypto/sizes.js';
-import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.js';
-import type { JoinStanding, JoinTokenReply } from './join-endpoints.js';
+import { concatBytes, equalBytes, toHex } from '../../core/bytes.ts';
+import { HOST_ID_BYTES } from '../../core/crypto/sizes.ts';
+import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.ts';
+import type { JoinStanding, JoinTokenReply } from './join-endpoints.ts';
 
 const PREFIX = 'weave-';
 export const TOKEN_ID_BYTES = 8;

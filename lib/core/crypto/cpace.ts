@@ -15,11 +15,11 @@
  * 9380 6.7.1 (Elligator 2).
  */
 import { hkdfSync } from 'node:crypto';
-import { concatBytes, encodeUtf8, equalBytes, wipeBytes } from '../bytes.js';
-import { DecodeError } from '../errors.js';
-import { sha512 } from './digest.js';
-import { scalarMult } from './nacl.js';
-import { NACL_KEY_BYTES } from './sizes.js';
+import { concatBytes, encodeUtf8, equalBytes, wipeBytes } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
+import { sha512 } from './digest.ts';
+import { scalarMult } from './nacl.ts';
+import { NACL_KEY_BYTES } from './sizes.ts';
 
 const CPACE_SHARE_BYTES = 32;
 

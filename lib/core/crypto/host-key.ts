@@ -17,10 +17,10 @@ import {
   sign,
   verify,
 } from 'node:crypto';
-import { ByteWriter, concatBytes, encodeUtf8, fromHex } from '../bytes.js';
-import type { PeerName } from '../peer-name.js';
-import { X25519KeyPair } from './nacl.js';
-import { HOST_ID_BYTES } from './sizes.js';
+import { ByteWriter, concatBytes, encodeUtf8, fromHex } from '../bytes.ts';
+import type { PeerName } from '../peer-name.ts';
+import { X25519KeyPair } from './nacl.ts';
+import { HOST_ID_BYTES } from './sizes.ts';
 
 /** Size of a host's public key, which is a 32-byte Ed25519 key followed by a 32-byte X25519 key. */
 export const HOST_KEY_BYTES = 64;

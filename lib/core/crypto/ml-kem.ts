@@ -5,8 +5,8 @@
  * reproducible in simulations.
  */
 import { ml_kem768 } from '@noble/post-quantum/ml-kem.js';
-import { DecodeError, errorText } from '../errors.js';
-import type { Random } from '../random.js';
+import { DecodeError, errorText } from '../errors.ts';
+import type { Random } from '../random.ts';
 
 // Wraps ML-KEM-768 (FIPS 203), a post-quantum key encapsulation mechanism. Weave Net always uses it
 // together with X25519. The implementation comes from @noble/post-quantum rather than

@@ -6,10 +6,10 @@
  */
 import { createHash } from 'node:crypto';
 import sodium from 'libsodium-wrappers';
-import { concatBytes, wipeBytes } from '../bytes.js';
-import { DecodeError } from '../errors.js';
-import { SECRETBOX_OVERHEAD_BYTES } from './sizes.js';
-import './await-libsodium.js';
+import { concatBytes, wipeBytes } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
+import { SECRETBOX_OVERHEAD_BYTES } from './sizes.ts';
+import './await-libsodium.ts';
 
 export interface KeyPair {
   readonly publicKey: Uint8Array;

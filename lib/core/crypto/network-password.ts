@@ -11,9 +11,9 @@
  * first bit of such a PSK is set, to mark that the password may be guessable.
  */
 import { scryptSync } from 'node:crypto';
-import { concatBytes, decodeUtf8, encodeUtf8 } from '../bytes.js';
-import { unwrapSecret } from '../pasted-text.js';
-import type { Random } from '../random.js';
+import { concatBytes, decodeUtf8, encodeUtf8 } from '../bytes.ts';
+import { unwrapSecret } from '../pasted-text.ts';
+import type { Random } from '../random.ts';
 
 const PSK_BYTES = 16;
 export const CA_SEED_BYTES = 32;

@@ -9,9 +9,9 @@
  * Sources: noiseprotocol.org/noise.html; github.com/noiseprotocol/noise_hfs_spec.
  */
 import { createCipheriv, createDecipheriv, createHash, createHmac } from 'node:crypto';
-import { concatBytes, encodeUtf8, wipeBytes } from '../bytes.js';
-import { DecodeError } from '../errors.js';
-import type { Random } from '../random.js';
+import { concatBytes, encodeUtf8, wipeBytes } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
+import type { Random } from '../random.ts';
 import {
   generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
@@ -19,8 +19,8 @@ import {
   type KemKeyPair,
   kemDecapsulate,
   kemEncapsulate,
-} from './ml-kem.js';
-import { X25519KeyPair } from './nacl.js';
+} from './ml-kem.ts';
+import { X25519KeyPair } from './nacl.ts';
 
 export interface NoisePattern {
   readonly name: string;

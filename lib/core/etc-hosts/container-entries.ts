@@ -5,7 +5,7 @@
  * therefore commented out, and are restored when the container's last overlay address is detached.
  * Source: spec/weave-net-2/cli.md 4 "attach options", spec/weave-net-2/docker.md 3; hosts(5).
  */
-import { WeaveError } from '../errors.js';
+import { WeaveError } from '../errors.ts';
 
 const BEGIN = '# written by weave attach: begin';
 const END = '# written by weave attach: end';

@@ -5,11 +5,11 @@
  * Source: spec/weave-net-2/wire-protocol.md 2.2 to 2.4.
  */
 
-import { decodeUtf8 } from '../bytes.js';
-import { getOrInsert } from '../caches.js';
-import { DecodeError } from '../errors.js';
-import { GobEncoder } from './encoder.js';
-import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './reader.js';
+import { decodeUtf8 } from '../bytes.ts';
+import { getOrInsert } from '../caches.ts';
+import { DecodeError } from '../errors.ts';
+import { GobEncoder } from './encoder.ts';
+import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './reader.ts';
 import {
   createZeroValueStruct,
   type IntegerNode,
@@ -18,8 +18,8 @@ import {
   type Schema,
   type SchemaNode,
   type StructNode,
-} from './schema.js';
-import { readGobStruct, WireTypeRegistry } from './wire-types.js';
+} from './schema.ts';
+import { readGobStruct, WireTypeRegistry } from './wire-types.ts';
 
 type Read = (reader: GobReader) => unknown;
 

@@ -3,8 +3,8 @@
  * The output, including type IDs, is identical to that of a newly started Go process.
  * Source: spec/weave-net-2/wire-protocol.md 2.1 to 2.3.
  */
-import { ByteWriter, encodeUtf8 } from '../bytes.js';
-import { unreachable } from '../errors.js';
+import { ByteWriter, encodeUtf8 } from '../bytes.ts';
+import { unreachable } from '../errors.ts';
 import {
   BUILTIN_TYPE_IDS,
   FIRST_USER_TYPE_ID,
@@ -12,8 +12,8 @@ import {
   writeSmallInt,
   writeUint,
   writeUintBig,
-} from './reader.js';
-import type { IntegerNode, MapNode, Schema, SchemaNode, StructNode } from './schema.js';
+} from './reader.ts';
+import type { IntegerNode, MapNode, Schema, SchemaNode, StructNode } from './schema.ts';
 
 type DefinedNode = Exclude<SchemaNode, { kind: 'optional' } | IntegerNode | { kind: ScalarKind }>;
 type ScalarKind = 'bool' | 'string' | 'bytes';

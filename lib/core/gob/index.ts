@@ -1,5 +1,5 @@
 /** Implements the subset of Go's `encoding/gob` that Weave Net messages use. */
-export { createGobValueDecoder, GobDecoder } from './decoder.js';
-export { GobEncoder } from './encoder.js';
-export type { Schema, ValueOf } from './schema.js';
-export * as gob from './schema.js';
+export { createGobValueDecoder, GobDecoder } from './decoder.ts';
+export { GobEncoder } from './encoder.ts';
+export type { Schema, ValueOf } from './schema.ts';
+export * as gob from './schema.ts';

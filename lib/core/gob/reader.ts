@@ -2,8 +2,8 @@
  * Reads and writes gob's primitive types, which are all based on variable-length unsigned integers.
  * Source: spec/weave-net-2/wire-protocol.md 2.1.
  */
-import type { ByteWriter } from '../bytes.js';
-import { DecodeError } from '../errors.js';
+import type { ByteWriter } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
 
 /** IDs of the built-in types, which need no definition. */
 export const BUILTIN_TYPE_IDS = {

@@ -2,10 +2,10 @@
  * Splits a large gob stream into smaller, self-contained streams without decoding it, so that each
  * part can be processed quickly. Both generators read the input lazily.
  */
-import { ByteWriter, concatBytes } from '../bytes.js';
-import { DecodeError } from '../errors.js';
-import { GobReader, writeSmallInt, writeUint } from './reader.js';
-import { WireTypeRegistry } from './wire-types.js';
+import { ByteWriter, concatBytes } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
+import { GobReader, writeSmallInt, writeUint } from './reader.ts';
+import { WireTypeRegistry } from './wire-types.ts';
 
 /**
  * Maximum size of the type definitions and leading fields that are copied into every part. Real

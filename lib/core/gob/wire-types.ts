@@ -3,9 +3,9 @@
  * defined later, so IDs are resolved only when a value arrives.
  * Source: spec/weave-net-2/wire-protocol.md 2.3.
  */
-import { decodeUtf8 } from '../bytes.js';
-import { DecodeError } from '../errors.js';
-import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './reader.js';
+import { decodeUtf8 } from '../bytes.ts';
+import { DecodeError } from '../errors.ts';
+import { BUILTIN_TYPE_IDS, type GobReader, MIN_DEFINABLE_TYPE_ID } from './reader.ts';
 
 interface WireField {
   readonly name: string;

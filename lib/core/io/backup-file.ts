@@ -2,7 +2,7 @@
  * Preserves corrupt or unrecognised files under a new name, so that an operator can recover them.
  */
 import { existsSync, linkSync, renameSync } from 'node:fs';
-import { errorCode } from '../errors.js';
+import { errorCode } from '../errors.ts';
 
 /**
  * Renames a file to `PATH.SUFFIX-N`, using the first free number. Returns the new path, or null on

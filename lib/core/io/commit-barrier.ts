@@ -10,7 +10,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { LRUCache } from 'lru-cache';
-import { errorText, RequestError } from '../errors.js';
+import { errorText, RequestError } from '../errors.ts';
 
 /** A state file or an nftables table, which lags behind the state in memory. */
 export interface Committable {

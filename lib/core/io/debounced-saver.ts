@@ -4,10 +4,10 @@
  * this only where that is acceptable.
  */
 
-import { errorText, WeaveError } from '../errors.js';
-import type { HealthTracker } from '../health-tracker.js';
-import { OPERATION_FAILED } from '../problems.js';
-import { type Committable, noteChange } from './commit-barrier.js';
+import { errorText, WeaveError } from '../errors.ts';
+import type { HealthTracker } from '../health-tracker.ts';
+import { OPERATION_FAILED } from '../problems.ts';
+import { type Committable, noteChange } from './commit-barrier.ts';
 
 /**
  * Minimum delay before a change is written to disk. The actual delay is SAVE_DELAY_FACTOR times the

@@ -6,10 +6,10 @@
 import { hash } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
 import * as z from 'zod';
-import { errorCode, errorText, WeaveError } from '../errors.js';
-import type { Logger } from '../log.js';
-import { renameToBackup } from './backup-file.js';
-import { replaceFile, replaceFileSync } from './replace-file.js';
+import { errorCode, errorText, WeaveError } from '../errors.ts';
+import type { Logger } from '../log.ts';
+import { renameToBackup } from './backup-file.ts';
+import { replaceFile, replaceFileSync } from './replace-file.ts';
 
 /** The largest file that `peek` reads. A full membership store has about a third of this size. */
 const MAX_PEEKED_BYTES = 256 * 1024 * 1024;

@@ -15,12 +15,12 @@ import {
 } from 'node:http';
 import type { Server as NetServer, Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
-import { listBusiestSourceEntries } from '../busiest-source.js';
-import { errorCode, WeaveError } from '../errors.js';
-import { joinHostPort } from '../ip.js';
-import { describeBindError, type ListenAddress } from '../listen-address.js';
-import { shareCpuAmongClients } from './metered-socket.js';
-import { bindUnix, recreateUnixSocketWhenDeleted } from './unix-socket.js';
+import { listBusiestSourceEntries } from '../busiest-source.ts';
+import { errorCode, WeaveError } from '../errors.ts';
+import { joinHostPort } from '../ip.ts';
+import { describeBindError, type ListenAddress } from '../listen-address.ts';
+import { shareCpuAmongClients } from './metered-socket.ts';
+import { bindUnix, recreateUnixSocketWhenDeleted } from './unix-socket.ts';
 
 /**
  * Maximum number of connections per listener. At the limit, the client address with the most

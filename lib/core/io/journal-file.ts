@@ -7,8 +7,8 @@ import { createHash } from 'node:crypto';
 import { constants } from 'node:fs';
 import { type FileHandle, open } from 'node:fs/promises';
 import { dirname } from 'node:path';
-import { errorText } from '../errors.js';
-import { syncDirectory } from './replace-file.js';
+import { errorText } from '../errors.ts';
+import { syncDirectory } from './replace-file.ts';
 
 const SUM_LENGTH = 16;
 const FLAGS =

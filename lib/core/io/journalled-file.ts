@@ -8,11 +8,11 @@
 import { hash } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import * as z from 'zod';
-import { errorText, WeaveError } from '../errors.js';
-import type { Logger } from '../log.js';
-import { renameToBackup } from './backup-file.js';
-import { DurableFile, readStateFile, STATE_VERSION } from './durable-file.js';
-import { JournalFile, replayJournal } from './journal-file.js';
+import { errorText, WeaveError } from '../errors.ts';
+import type { Logger } from '../log.ts';
+import { renameToBackup } from './backup-file.ts';
+import { DurableFile, readStateFile, STATE_VERSION } from './durable-file.ts';
+import { JournalFile, replayJournal } from './journal-file.ts';
 
 /** Replacing a file of this size costs little more than appending a line. */
 const MIN_JOURNALLED_BYTES = 16 * 1024;

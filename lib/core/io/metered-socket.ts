@@ -5,7 +5,7 @@
 import type { Server } from 'node:http';
 import type { Socket } from 'node:net';
 import { Duplex } from 'node:stream';
-import { FairQueue } from './fair-queue.js';
+import { FairQueue } from './fair-queue.ts';
 
 /** The most input that is parsed in one turn. */
 const PIECE_BYTES = 1024;

@@ -15,8 +15,8 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
-import { errorText } from '../errors.js';
-import { readRegularFileOrNull } from './edit-file.js';
+import { errorText } from '../errors.ts';
+import { readRegularFileOrNull } from './edit-file.ts';
 
 /** The DNS server address and search domain for a namespace. */
 export interface ResolvConfSettings {

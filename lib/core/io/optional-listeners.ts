@@ -4,9 +4,9 @@
  * periodically. Only the ports for peer connections (--port) are required at startup.
  */
 
-import type { HealthTracker } from '../health-tracker.js';
-import { LISTENER_FAILED } from '../problems.js';
-import type { Scheduler } from './scheduler.js';
+import type { HealthTracker } from '../health-tracker.ts';
+import { LISTENER_FAILED } from '../problems.ts';
+import type { Scheduler } from './scheduler.ts';
 
 /**
  * Descriptions of the optional listeners, keyed by the option that sets each address. DNS listeners

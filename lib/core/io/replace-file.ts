@@ -14,7 +14,7 @@ import {
 } from 'node:fs';
 import { mkdir, open, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
-import { errorCode } from '../errors.js';
+import { errorCode } from '../errors.ts';
 
 /**
  * Rethrows an fsync error unless fsync is unsupported. Network file systems such as CIFS and 9p may

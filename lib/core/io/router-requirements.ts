@@ -3,7 +3,7 @@
  * host.
  */
 import { closeSync, openSync, readFileSync } from 'node:fs';
-import { RequestError } from '../errors.js';
+import { RequestError } from '../errors.ts';
 
 /** The bit number of CAP_NET_ADMIN in a Linux capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;

@@ -1,9 +1,9 @@
 /** Runs the periodic checks of the daemon. All of them share one timer. */
 
-import { errorText } from '../errors.js';
-import type { HealthTracker } from '../health-tracker.js';
-import { OPERATION_FAILED } from '../problems.js';
-import { PeriodicTask, TICK_MS } from './periodic-task.js';
+import { errorText } from '../errors.ts';
+import type { HealthTracker } from '../health-tracker.ts';
+import { OPERATION_FAILED } from '../problems.ts';
+import { PeriodicTask, TICK_MS } from './periodic-task.ts';
 
 /** How often a check runs after each change. Some repairs need a second look. */
 const RUNS_PER_CHANGE = 3;

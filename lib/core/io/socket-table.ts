@@ -4,8 +4,8 @@
  */
 import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 import { endianness } from 'node:os';
-import { type Ip, ipFromBytes } from '../ip.js';
-import { readOrNull, readTextIfExists } from './tolerant-read.js';
+import { type Ip, ipFromBytes } from '../ip.ts';
+import { readOrNull, readTextIfExists } from './tolerant-read.ts';
 
 /** Socket states. An unconnected UDP socket is `closed`. Source: include/net/tcp_states.h. */
 export const SocketState = { established: 1, closed: 7, listening: 10 } as const;

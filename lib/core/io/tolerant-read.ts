@@ -1,6 +1,6 @@
 /** Reads files that may be absent, such as those in /proc and /sys. */
 import { readFileSync, readlinkSync } from 'node:fs';
-import { errorCode } from '../errors.js';
+import { errorCode } from '../errors.ts';
 
 /** Returns the result of `read`, or null if it throws any error. */
 export function readOrNull<T>(read: () => T): T | null {

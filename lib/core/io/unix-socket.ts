@@ -7,8 +7,8 @@ import { once } from 'node:events';
 import { chmodSync, existsSync, mkdirSync, type Stats, statSync, unlinkSync } from 'node:fs';
 import { connect, createServer, type Server } from 'node:net';
 import { dirname } from 'node:path';
-import { WeaveError } from '../errors.js';
-import { PeriodicTask } from './periodic-task.js';
+import { WeaveError } from '../errors.ts';
+import { PeriodicTask } from './periodic-task.ts';
 
 const PROBE_TIMEOUT_MS = 1_000;
 const POLL_INTERVAL_MS = 1_000;

@@ -7,7 +7,7 @@
  * preserved. R10 is the frame pointer of the 512-byte stack. On entry, R1 points to the packet
  * context.
  */
-import { WeaveError } from '../../core/errors.js';
+import { WeaveError } from '../../core/errors.ts';
 
 export type Register = 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10;
 /** Size of a load or store in bytes. */

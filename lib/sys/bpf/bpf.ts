@@ -3,10 +3,10 @@
  * while a process holds its descriptor or while the program is attached (see traffic-control.ts).
  * Source: bpf(2), linux/bpf.h (`union bpf_attr`).
  */
-import { type SysError, WeaveError } from '../../core/errors.js';
-import { declareCFunction, Errno, errno, libc, type Pointer, sysError } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.js';
+import { type SysError, WeaveError } from '../../core/errors.ts';
+import { declareCFunction, Errno, errno, libc, type Pointer, sysError } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { BPF_INSTRUCTION_BYTES } from './bpf-assembler.ts';
 
 const BPF_SYSCALL: Readonly<Record<string, number>> = { x64: 321, arm64: 280 };
 export const BpfCommand = {

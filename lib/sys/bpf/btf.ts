@@ -3,7 +3,7 @@
  * Source: Documentation/bpf/btf.rst of the kernel.
  */
 import { readFileSync } from 'node:fs';
-import { WeaveError } from '../../core/errors.js';
+import { WeaveError } from '../../core/errors.ts';
 
 const BTF_PATH = '/sys/kernel/btf/vmlinux';
 const Header = { bytes: 4, typesOffset: 8, typesBytes: 12, namesOffset: 16 } as const;

@@ -11,8 +11,8 @@ import {
   type AeadOpener,
   type AeadSealer,
   MAX_BATCH_DATAGRAMS,
-} from '../../core/crypto/datagram-ciphers.js';
-import { type NativeMemory, NativeMemoryCache } from '../native-memory.js';
+} from '../../core/crypto/datagram-ciphers.ts';
+import { type NativeMemory, NativeMemoryCache } from '../native-memory.ts';
 
 export const AEAD_KEY_BYTES = 32;
 export const AEAD_NONCE_SALT_BYTES = 4;

@@ -9,9 +9,9 @@
  * Source: aegis256.h. The 32-byte nonce is salt ‖ counter ‖ zeros.
  */
 
-import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import { resolvePackageFile } from '../../core/io/package-file.js';
-import { NativeMemory } from '../native-memory.js';
+import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.ts';
+import { resolvePackageFile } from '../../core/io/package-file.ts';
+import { NativeMemory } from '../native-memory.ts';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -22,9 +22,9 @@ import {
   createAeadFactory,
   TAG_BYTES,
   writePlaintextLengthToAad,
-} from './aead.js';
-import { readCpuFeatures } from './cpu-features.js';
-import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.js';
+} from './aead.ts';
+import { readCpuFeatures } from './cpu-features.ts';
+import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.ts';
 
 const NONCE_BYTES = 32;
 /** Number of bytes reserved for one copy of the AEAD associated data. */

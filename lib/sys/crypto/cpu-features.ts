@@ -1,5 +1,5 @@
 /** Detects the CPU instructions that make the AES-based ciphers fast. */
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.ts';
 
 /** Returns the features that /proc/cpuinfo lists, such as `aes` and `avx`, on x86-64 and arm64. */
 export function readCpuFeatures(cpuInfo = readTextOrNull('/proc/cpuinfo') ?? ''): Set<string> {

@@ -3,8 +3,8 @@
  * member. On x86-64, one check takes 60 µs with native libsodium, and 145 µs with either
  * node:crypto or libsodium's WebAssembly build.
  */
-import { encodeUtf8, fromHex } from '../../core/bytes.js';
-import { type Ed25519Backend, verifyEd25519WithOpenSsl } from '../../core/crypto/host-key.js';
+import { encodeUtf8, fromHex } from '../../core/bytes.ts';
+import { type Ed25519Backend, verifyEd25519WithOpenSsl } from '../../core/crypto/host-key.ts';
 
 /**
  * Test vectors for checking an Ed25519 library. Each is a signature of the message "test", made

@@ -2,7 +2,7 @@
  * Selects the fastest available backend for each AEAD cipher. Native backends must pass a self-test
  * before they are used.
  */
-import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
+import type { AeadFactory } from '../../core/crypto/datagram-ciphers.ts';
 import {
   AEAD_AAD_PREFIX_BYTES,
   AEAD_KEY_BYTES,
@@ -10,10 +10,10 @@ import {
   AEAD_OVERHEAD_BYTES,
   type OpensslCipher,
   TAG_BYTES,
-} from './aead.js';
-import { loadAegisBackend } from './aegis.js';
-import { createNodeCryptoBackend } from './node-crypto-aead.js';
-import { loadOpensslBackend } from './openssl-aead.js';
+} from './aead.ts';
+import { loadAegisBackend } from './aegis.ts';
+import { createNodeCryptoBackend } from './node-crypto-aead.ts';
+import { loadOpensslBackend } from './openssl-aead.ts';
 
 const SECRETS = [
   new Uint8Array(AEAD_KEY_BYTES).map((_, i) => i),

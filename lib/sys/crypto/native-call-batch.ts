@@ -9,9 +9,9 @@
  * Source: System V ABI 3.2.3 for x86-64, AAPCS64 6.8 for arm64.
  */
 import koffi from 'koffi';
-import { MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import { declareCFunction } from '../libc.js';
-import { loadMachineCode, type MachineCode, NativeMemory } from '../native-memory.js';
+import { MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.ts';
+import { declareCFunction } from '../libc.ts';
+import { loadMachineCode, type MachineCode, NativeMemory } from '../native-memory.ts';
 
 const ENTRY_WORDS = 12;
 /** Maximum number of calls in one batch. ChaCha20-Poly1305 needs three for each datagram. */

@@ -3,8 +3,8 @@
  * everywhere, but is ten times slower than the native backends.
  */
 import { type CipherGCMTypes, createCipheriv, createDecipheriv } from 'node:crypto';
-import type { AeadFactory } from '../../core/crypto/datagram-ciphers.js';
-import type { NativeMemory } from '../native-memory.js';
+import type { AeadFactory } from '../../core/crypto/datagram-ciphers.ts';
+import type { NativeMemory } from '../native-memory.ts';
 import {
   AAD_BYTES,
   AEAD_NONCE_COUNTER_BYTES,
@@ -15,7 +15,7 @@ import {
   type OpensslCipher,
   TAG_BYTES,
   writePlaintextLengthToAad,
-} from './aead.js';
+} from './aead.ts';
 
 export function createNodeCryptoBackend(cipher: OpensslCipher): AeadFactory {
   return createAeadFactory('node:crypto', (...given) => new NodeCryptoKey(cipher, ...given));

@@ -6,9 +6,9 @@
  * that is prepared once per key. This is 80 ns faster than calling EVP_CIPHER_CTX_ctrl.
  * Source: EVP_EncryptInit(3), "AEAD INTERFACE" and "tlsaad"; OSSL_PARAM(3).
  */
-import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.js';
-import { declareCFunction, type Pointer } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
+import { type AeadFactory, MAX_BATCH_DATAGRAMS } from '../../core/crypto/datagram-ciphers.ts';
+import { declareCFunction, type Pointer } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
 import {
   AAD_BYTES,
   AEAD_KEY_BYTES,
@@ -20,8 +20,8 @@ import {
   type OpensslCipher,
   TAG_BYTES,
   writePlaintextLengthToAad,
-} from './aead.js';
-import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.js';
+} from './aead.ts';
+import { findNativeFunctionAddress, NativeCallBatch } from './native-call-batch.ts';
 
 const EVP_CTRL_AEAD_SET_IV_FIXED = 0x12;
 const WHOLE_IV = -1;

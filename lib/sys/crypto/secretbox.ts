@@ -2,8 +2,8 @@
  * In-place NaCl secretbox using the fastest available libsodium. It prefers sodium-native to
  * WebAssembly. Their output is identical, and they take 2.3 and 5 µs for 1,400 bytes on x86-64.
  */
-import type { Secretbox } from '../../core/crypto/datagram-ciphers.js';
-import { SECRETBOX_OVERHEAD_BYTES } from '../../core/crypto/sizes.js';
+import type { Secretbox } from '../../core/crypto/datagram-ciphers.ts';
+import { SECRETBOX_OVERHEAD_BYTES } from '../../core/crypto/sizes.ts';
 
 const TAG = SECRETBOX_OVERHEAD_BYTES;
 

@@ -4,19 +4,19 @@
  * the socket sends ordinary ARP requests instead, like arping(8).
  * Source: packet(7), RFC 5227 section 2.1.1.
  */
-import type { Ip } from '../../core/ip.js';
-import type { Mac } from '../../core/mac.js';
-import { formatIpv4, type Ipv4, toIpv4 } from '../../core/numeric-ipv4.js';
-import { checkSyscall, Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { SO_ATTACH_FILTER } from '../socket-options.js';
+import type { Ip } from '../../core/ip.ts';
+import type { Mac } from '../../core/mac.ts';
+import { formatIpv4, type Ipv4, toIpv4 } from '../../core/numeric-ipv4.ts';
+import { checkSyscall, Errno, errno, libc } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { SO_ATTACH_FILTER } from '../socket-options.ts';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,
   ClassicBpfOpcode,
-} from '../udp/socket-filter.js';
-import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest, writeMac } from './arp.js';
-import { openPacketSocket } from './packet-socket.js';
+} from '../udp/socket-filter.ts';
+import { ARP_FRAME_BYTES, ETH_P_ARP, getInterfaceMac, writeArpRequest, writeMac } from './arp.ts';
+import { openPacketSocket } from './packet-socket.ts';
 
 const REPLY = 2;
 /** Maximum number of frames per `receive` call, so that a flood cannot block the caller. */

@@ -4,9 +4,9 @@
  * Source: packet(7), RFC 5227 section 3.
  */
 
-import { BROADCAST_MAC, type Mac } from '../../core/mac.js';
-import { createIfreq, runInterfaceIoctl } from './interface-ioctl.js';
-import { sendFrame } from './packet-socket.js';
+import { BROADCAST_MAC, type Mac } from '../../core/mac.ts';
+import { createIfreq, runInterfaceIoctl } from './interface-ioctl.ts';
+import { sendFrame } from './packet-socket.ts';
 
 const SIOCGIFHWADDR = 0x8927;
 const INTERFACE_NAME_LIMIT = 15;

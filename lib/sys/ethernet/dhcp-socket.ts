@@ -2,8 +2,8 @@
  * Captures and sends DHCP frames on an interface with a packet socket. This leaves UDP port 67 free
  * for other servers and bypasses the firewall. Source: packet(7).
  */
-import { type ClassicBpfInstruction, ClassicBpfOpcode } from '../udp/socket-filter.js';
-import { PacketSocket } from './packet-socket.js';
+import { type ClassicBpfInstruction, ClassicBpfOpcode } from '../udp/socket-filter.ts';
+import { PacketSocket } from './packet-socket.ts';
 
 const ETH_P_IPV4 = 0x0800;
 const MAX_BYTES = 1514;

@@ -2,8 +2,8 @@
  * Reads NIC driver names and controls checksum offload with ethtool ioctls. Source: ethtool(8),
  * linux/ethtool.h, netdevice(7).
  */
-import { NativeMemory } from '../native-memory.js';
-import { createIfreq, runInterfaceIoctl } from './interface-ioctl.js';
+import { NativeMemory } from '../native-memory.ts';
+import { createIfreq, runInterfaceIoctl } from './interface-ioctl.ts';
 
 const SIOCETHTOOL = 0x8946;
 const GET_DRIVER = 0x3;

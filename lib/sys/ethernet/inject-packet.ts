@@ -2,12 +2,12 @@
  * Injects packets into the kernel's network stack, as if they had been received on an interface or
  * sent by this host.
  */
-import { ipFromBytes } from '../../core/ip.js';
-import { SocketAddress } from '../../core/socket-address.js';
-import { BpfProgram } from '../bpf/bpf.js';
-import { BpfAssembler } from '../bpf/bpf-assembler.js';
-import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
+import { ipFromBytes } from '../../core/ip.ts';
+import { SocketAddress } from '../../core/socket-address.ts';
+import { BpfProgram } from '../bpf/bpf.ts';
+import { BpfAssembler } from '../bpf/bpf-assembler.ts';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.ts';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.ts';
 import {
   AF_INET,
   AF_INET6,
@@ -15,7 +15,7 @@ import {
   SOCK_RAW,
   SOL_SOCKET,
   setIntSocketOption,
-} from '../socket-options.js';
+} from '../socket-options.ts';
 
 const CLONE_REDIRECT = 13;
 /** BPF_F_INGRESS: redirects the frame to the device's receive path instead of transmitting it. */

@@ -1,7 +1,7 @@
 /** Runs ioctls on network interfaces. Source: netdevice(7). */
-import { checkSyscall, libc } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.js';
+import { checkSyscall, libc } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.ts';
 
 /** Size of `struct ifreq`: the interface name followed by a request-specific union. */
 const IFREQ_BYTES = 40;

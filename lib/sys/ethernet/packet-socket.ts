@@ -1,15 +1,15 @@
 /** Sends and captures raw Ethernet frames with AF_PACKET sockets. Source: packet(7). */
 import { writeSync } from 'node:fs';
-import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
 import {
   AF_PACKET,
   createSocket,
   SO_ATTACH_FILTER,
   SOCK_NONBLOCK,
   SOCK_RAW,
-} from '../socket-options.js';
-import { attachSocketFilter, type ClassicBpfInstruction } from '../udp/socket-filter.js';
+} from '../socket-options.ts';
+import { attachSocketFilter, type ClassicBpfInstruction } from '../udp/socket-filter.ts';
 
 const SOCKADDR_LL_BYTES = 20;
 const MAC_BYTES = 6;

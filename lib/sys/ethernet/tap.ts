@@ -4,11 +4,11 @@
  * Source: Documentation/networking/tuntap.rst in the kernel tree, linux/if_tun.h.
  */
 import { totalmem } from 'node:os';
-import { type SysError, WeaveError } from '../../core/errors.js';
-import { checkSyscall, Errno, errno, libc, sysError } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.js';
-import { createIfreq } from './interface-ioctl.js';
+import { type SysError, WeaveError } from '../../core/errors.ts';
+import { checkSyscall, Errno, errno, libc, sysError } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { AF_INET, createSocket, SOCK_DGRAM } from '../socket-options.ts';
+import { createIfreq } from './interface-ioctl.ts';
 
 const DEVICE_NODE = '/dev/net/tun';
 const O_RDWR_NONBLOCK_CLOEXEC = 0x2 | 0x800 | 0x80000;

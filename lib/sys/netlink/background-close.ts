@@ -3,7 +3,7 @@
  * such a socket blocks for an RCU grace period of about 10 ms. Sockets are closed sequentially,
  * because only the first close has to wait. Source: nft_rcv_nl_event in the kernel.
  */
-import { declareAsyncCFunction } from '../libc.js';
+import { declareAsyncCFunction } from '../libc.ts';
 
 const close = declareAsyncCFunction<[fd: number]>('int close(int)');
 

@@ -1,11 +1,11 @@
 /**
  * Lists and deletes entries of the kernel's conntrack table. Source: linux/netfilter/nfnetlink_conntrack.h.
  */
-import { readTextOrNull } from '../../core/io/tolerant-read.js';
-import { type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.js';
-import { Errno } from '../libc.js';
-import { hasErrno, Netlink } from './netlink.js';
-import { NETLINK_NETFILTER } from './netlink-event-socket.js';
+import { readTextOrNull } from '../../core/io/tolerant-read.ts';
+import { type Ip, ipBytes, ipFamily, ipFromBytes } from '../../core/ip.ts';
+import { Errno } from '../libc.ts';
+import { hasErrno, Netlink } from './netlink.ts';
+import { NETLINK_NETFILTER } from './netlink-event-socket.ts';
 import {
   EMPTY,
   NetlinkWriter,
@@ -13,9 +13,9 @@ import {
   NLM_F_DUMP,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
-} from './netlink-message.js';
-import { NFGENMSG_BYTES } from './nftables-attributes.js';
-import { ADDRESS_FAMILIES } from './route-messages.js';
+} from './netlink-message.ts';
+import { NFGENMSG_BYTES } from './nftables-attributes.ts';
+import { ADDRESS_FAMILIES } from './route-messages.ts';
 
 const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count';
 const SUBSYSTEM = 1;

@@ -7,12 +7,12 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import { SysError } from '../../core/errors.js';
-import { waitReadable } from './netlink-event-socket.js';
-import { NftablesEvents, type NftablesTableChange } from './nftables-events.js';
-import { readNftablesGeneration } from './nftables-listing.js';
-import { type RouteChange, RouteEvents } from './route-events.js';
-import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetlink.js';
+import { SysError } from '../../core/errors.ts';
+import { waitReadable } from './netlink-event-socket.ts';
+import { NftablesEvents, type NftablesTableChange } from './nftables-events.ts';
+import { readNftablesGeneration } from './nftables-listing.ts';
+import { type RouteChange, RouteEvents } from './route-events.ts';
+import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetlink.ts';
 
 /**
  * - `interfaces`: any interface or address.

@@ -12,17 +12,17 @@ import {
   libc,
   type Pointer,
   sysError,
-} from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { POLL_ENTRY_BYTES, POLLIN } from '../poll.js';
+} from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { POLL_ENTRY_BYTES, POLLIN } from '../poll.ts';
 import {
   createSocket,
   SOCK_NONBLOCK,
   SOCK_RAW,
   setIntSocketOption,
   setSocketBufferSizes,
-} from '../socket-options.js';
-import { closeInBackground } from './background-close.js';
+} from '../socket-options.ts';
+import { closeInBackground } from './background-close.ts';
 
 export const AF_NETLINK = 16;
 export const NETLINK_NETFILTER = 12;

@@ -9,7 +9,7 @@
  * Both length fields include the header. Attribute values are padded to a multiple of 4 bytes.
  * Source: netlink(7), linux/netlink.h.
  */
-import { DecodeError } from '../../core/errors.js';
+import { DecodeError } from '../../core/errors.ts';
 
 const NETLINK_HEADER_BYTES = 16;
 const ATTRIBUTE_HEADER_BYTES = 4;

@@ -3,7 +3,7 @@
  * reading the response never blocks. The socket stays in the network namespace in which it was
  * opened. Source: netlink(7).
  */
-import { DecodeError, errorCode } from '../../core/errors.js';
+import { DecodeError, errorCode } from '../../core/errors.ts';
 import {
   checkSyscall,
   declareAsyncCFunction,
@@ -13,10 +13,10 @@ import {
   libc,
   type Pointer,
   sysError,
-} from '../libc.js';
-import { createSocket, SOCK_RAW, trySetIntSocketOption } from '../socket-options.js';
-import { closeInBackground } from './background-close.js';
-import { AF_NETLINK, NETLINK_NETFILTER, SOL_NETLINK } from './netlink-event-socket.js';
+} from '../libc.ts';
+import { createSocket, SOCK_RAW, trySetIntSocketOption } from '../socket-options.ts';
+import { closeInBackground } from './background-close.ts';
+import { AF_NETLINK, NETLINK_NETFILTER, SOL_NETLINK } from './netlink-event-socket.ts';
 import {
   type NetlinkMessage,
   type NetlinkWriter,
@@ -27,7 +27,7 @@ import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 
 const NETLINK_CAP_ACK = 10;
 const NETLINK_EXT_ACK = 11;

@@ -2,8 +2,8 @@
  * Receives packets logged by nftables rules with `log prefix TEXT group N` (nflog). Only one socket
  * can bind to a group. Source: linux/netfilter/nfnetlink_log.h.
  */
-import { sysError } from '../libc.js';
-import { NetlinkEventSocket } from './netlink-event-socket.js';
+import { sysError } from '../libc.ts';
+import { NetlinkEventSocket } from './netlink-event-socket.ts';
 import {
   NetlinkWriter,
   NLM_F_ACK,
@@ -12,8 +12,8 @@ import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from './netlink-message.js';
-import { NFGENMSG_BYTES } from './nftables-attributes.js';
+} from './netlink-message.ts';
+import { NFGENMSG_BYTES } from './nftables-attributes.ts';
 
 const MESSAGE_PACKET = 4 << 8;
 const MESSAGE_CONFIG = MESSAGE_PACKET | 1;

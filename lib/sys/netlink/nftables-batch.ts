@@ -7,9 +7,9 @@
  * `struct nfgenmsg` (family, version and resource ID), and attributes.
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
-import { type Cidr, ipBytes, ipFromBytes, isIpv6, networkOf } from '../../core/ip.js';
-import { Errno, sysError } from '../libc.js';
-import type { NetlinkEventSocket } from './netlink-event-socket.js';
+import { type Cidr, ipBytes, ipFromBytes, isIpv6, networkOf } from '../../core/ip.ts';
+import { Errno, sysError } from '../libc.ts';
+import type { NetlinkEventSocket } from './netlink-event-socket.ts';
 import {
   NetlinkWriter,
   NLM_F_APPEND,
@@ -17,7 +17,7 @@ import {
   NLM_F_REQUEST,
   NLMSG_ERROR,
   parseNetlinkMessages,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   NFNL_SUBSYS_NFTABLES,
   NFT_CHAIN_ATTRIBUTES,
@@ -34,7 +34,7 @@ import {
   NFT_VERDICT_ATTRIBUTES,
   NFTA_LIST_ELEM,
   NFTA_TABLE_NAME,
-} from './nftables-attributes.js';
+} from './nftables-attributes.ts';
 
 const MESSAGE_BATCH_BEGIN = 0x10;
 const MESSAGE_BATCH_END = 0x11;

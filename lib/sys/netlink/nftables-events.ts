@@ -3,20 +3,20 @@
  * Source: linux/netfilter/nfnetlink.h, nf_tables.h.
  */
 
-import { NetlinkEventSocket } from './netlink-event-socket.js';
+import { NetlinkEventSocket } from './netlink-event-socket.ts';
 import {
   NetlinkWriter,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   NFGENMSG_BYTES,
   NFNL_SUBSYS_NFTABLES,
   NFT_MESSAGES,
   NFTA_TABLE_NAME,
-} from './nftables-attributes.js';
+} from './nftables-attributes.ts';
 
 /** The multicast group NFNLGRP_NFTABLES. */
 const NFTABLES_GROUP = 7;

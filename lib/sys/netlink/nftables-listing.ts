@@ -5,9 +5,9 @@
  */
 
 import { createHash } from 'node:crypto';
-import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.js';
-import { Netlink } from './netlink.js';
-import { NETLINK_NETFILTER } from './netlink-event-socket.js';
+import type { NftChainInfo, NftRuleInfo } from '../../core/nftables-types.ts';
+import { Netlink } from './netlink.ts';
+import { NETLINK_NETFILTER } from './netlink-event-socket.ts';
 import {
   EMPTY,
   type NetlinkMessage,
@@ -18,7 +18,7 @@ import {
   parseAttributeList,
   parseNetlinkAttributes,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   NFGENMSG_BYTES,
   NFT_CHAIN_ATTRIBUTES,
@@ -33,7 +33,7 @@ import {
   NFT_RULE_ATTRIBUTES,
   NFT_VERDICT_ATTRIBUTES,
   NFTA_TABLE_NAME,
-} from './nftables-attributes.js';
+} from './nftables-attributes.ts';
 
 const SET = { name: 2, flags: 3, keyType: 4, dataType: 6, timeout: 11 } as const;
 const OBJECT = { name: 2, data: 4 } as const;

@@ -11,9 +11,9 @@ import type {
   NftSetElement,
   NftSetElementInfo,
   NftSetElementUpdate,
-} from '../../core/nftables-types.js';
-import { Netlink } from './netlink.js';
-import { NETLINK_NETFILTER, NetlinkEventSocket } from './netlink-event-socket.js';
+} from '../../core/nftables-types.ts';
+import { Netlink } from './netlink.ts';
+import { NETLINK_NETFILTER, NetlinkEventSocket } from './netlink-event-socket.ts';
 import {
   EMPTY,
   NetlinkWriter,
@@ -23,7 +23,7 @@ import {
   parseAttributeList,
   parseNetlinkAttributes,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   NFGENMSG_BYTES,
   NFT_DATA_ATTRIBUTES,
@@ -31,8 +31,8 @@ import {
   NFT_MESSAGES,
   NFT_USERDATA_COMMENT_TYPE,
   NFTA_LIST_ELEM,
-} from './nftables-attributes.js';
-import { dataValue, gotoVerdict, NftablesBatch } from './nftables-batch.js';
+} from './nftables-attributes.ts';
+import { dataValue, gotoVerdict, NftablesBatch } from './nftables-batch.ts';
 
 const ATTRIBUTE = { table: 1, set: 2, elements: 3 } as const;
 const ELEMENT = { key: 1, timeout: 4, userdata: 6, expression: 7 } as const;

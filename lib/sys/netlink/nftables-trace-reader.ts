@@ -3,15 +3,15 @@
  * trace`. The events cover iptables-nft rules, but not iptables-legacy rules.
  * Source: linux/netfilter/nf_tables.h, NFT_MSG_TRACE.
  */
-import type { NftTraceEvent } from '../../core/nftables-types.js';
-import { NetlinkEventSocket, waitReadable } from './netlink-event-socket.js';
+import type { NftTraceEvent } from '../../core/nftables-types.ts';
+import { NetlinkEventSocket, waitReadable } from './netlink-event-socket.ts';
 import {
   EMPTY,
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from './netlink-message.js';
-import { NFGENMSG_BYTES, NFT_MESSAGES } from './nftables-attributes.js';
+} from './netlink-message.ts';
+import { NFGENMSG_BYTES, NFT_MESSAGES } from './nftables-attributes.ts';
 
 const TRACE_GROUP = 9;
 const TRACE = {

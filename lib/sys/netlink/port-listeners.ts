@@ -4,18 +4,18 @@
  * Source: sock_diag(7), linux/inet_diag.h. socket-owner.ts shows the layout of the messages.
  */
 
-import { errorCode } from '../../core/errors.js';
-import { readListeningSockets, SocketState } from '../../core/io/socket-table.js';
-import { type Ip, ipFromBytes, isIpv6 } from '../../core/ip.js';
-import { AF_INET, AF_INET6 } from '../socket-options.js';
-import { Netlink } from './netlink.js';
+import { errorCode } from '../../core/errors.ts';
+import { readListeningSockets, SocketState } from '../../core/io/socket-table.ts';
+import { type Ip, ipFromBytes, isIpv6 } from '../../core/ip.ts';
+import { AF_INET, AF_INET6 } from '../socket-options.ts';
+import { Netlink } from './netlink.ts';
 import {
   NetlinkWriter,
   NLM_F_DUMP,
   NLM_F_REQUEST,
   parseNetlinkAttributes,
-} from './netlink-message.js';
-import { ID_BYTES, NETLINK_SOCK_DIAG, RESPONSE, SOCK_DIAG_BY_FAMILY } from './socket-owner.js';
+} from './netlink-message.ts';
+import { ID_BYTES, NETLINK_SOCK_DIAG, RESPONSE, SOCK_DIAG_BY_FAMILY } from './socket-owner.ts';
 
 const TRANSPORTS = {
   tcp: { number: 6, state: SocketState.listening },

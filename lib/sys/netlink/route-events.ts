@@ -3,16 +3,16 @@
  * Source: rtnetlink(7).
  */
 
-import { ipFromBytes, isLinkLocal } from '../../core/ip.js';
-import { AF_INET6 } from '../socket-options.js';
-import { NETLINK_ROUTE } from './netlink.js';
-import { NetlinkEventSocket } from './netlink-event-socket.js';
+import { ipFromBytes, isLinkLocal } from '../../core/ip.ts';
+import { AF_INET6 } from '../socket-options.ts';
+import { NETLINK_ROUTE } from './netlink.ts';
+import { NetlinkEventSocket } from './netlink-event-socket.ts';
 import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from './netlink-message.js';
-import { type KernelRouteEntry, parseRoutes, parseRouteTable } from './route-messages.js';
+} from './netlink-message.ts';
+import { type KernelRouteEntry, parseRoutes, parseRouteTable } from './route-messages.ts';
 
 const RTNLGRP = {
   link: 1,

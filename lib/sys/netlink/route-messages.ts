@@ -10,8 +10,8 @@ import {
   ipBytes,
   ipFamily,
   ipFromBytes,
-} from '../../core/ip.js';
-import { NetlinkWriter, parseNetlinkAttributes, parseStringAttribute } from './netlink-message.js';
+} from '../../core/ip.ts';
+import { NetlinkWriter, parseNetlinkAttributes, parseStringAttribute } from './netlink-message.ts';
 
 /** The AF_INET and AF_INET6 constants, by IP version. */
 export const ADDRESS_FAMILIES = { 4: 2, 6: 10 } as const;

@@ -10,10 +10,10 @@ import {
   ipBytes,
   ipFamily,
   ipFromBytes,
-} from '../../core/ip.js';
-import { formatMac, type Mac } from '../../core/mac.js';
-import { Errno } from '../libc.js';
-import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.js';
+} from '../../core/ip.ts';
+import { formatMac, type Mac } from '../../core/mac.ts';
+import { Errno } from '../libc.ts';
+import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.ts';
 import {
   type NetlinkMessage,
   NetlinkWriter,
@@ -25,7 +25,7 @@ import {
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   ADDRESS_FAMILIES,
   buildRouteDumpRequest,
@@ -41,7 +41,7 @@ import {
   type RoutingRule,
   RT_SCOPE_UNIVERSE,
   RT_TABLE_MAIN,
-} from './route-messages.js';
+} from './route-messages.ts';
 
 const RTM_NEWLINK = 16;
 const RTM_DELLINK = 17;

@@ -10,11 +10,11 @@
  * Source: sock_diag(7), linux/inet_diag.h.
  */
 
-import { ipBytes, parseIp } from '../../core/ip.js';
-import { Errno } from '../libc.js';
-import { AF_INET, AF_INET6, IPPROTO_TCP } from '../socket-options.js';
-import { hasErrno, Netlink } from './netlink.js';
-import { NetlinkWriter, NLM_F_ACK, NLM_F_REQUEST } from './netlink-message.js';
+import { ipBytes, parseIp } from '../../core/ip.ts';
+import { Errno } from '../libc.ts';
+import { AF_INET, AF_INET6, IPPROTO_TCP } from '../socket-options.ts';
+import { hasErrno, Netlink } from './netlink.ts';
+import { NetlinkWriter, NLM_F_ACK, NLM_F_REQUEST } from './netlink-message.ts';
 
 export const NETLINK_SOCK_DIAG = 4;
 export const SOCK_DIAG_BY_FAMILY = 20;

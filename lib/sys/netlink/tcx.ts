@@ -12,10 +12,10 @@ import {
   getBpfProgramName,
   openBpfObjectById,
   tryBpfSyscall,
-} from '../bpf/bpf.js';
-import { Errno, errno, libc } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { hasErrno } from './netlink.js';
+} from '../bpf/bpf.ts';
+import { Errno, errno, libc } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { hasErrno } from './netlink.ts';
 
 /** The attach point on an interface: `in` for ingress or `out` for egress. */
 export type TcDirection = keyof typeof ATTACH_TYPES;

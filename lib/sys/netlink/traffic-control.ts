@@ -7,8 +7,8 @@
  * Source: tc(8), tc-bpf(8), linux/pkt_sched.h, linux/pkt_cls.h, linux/tc_act/tc_mirred.h.
  */
 
-import { Errno } from '../libc.js';
-import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.js';
+import { Errno } from '../libc.ts';
+import { hasErrno, NETLINK_ROUTE, Netlink } from './netlink.ts';
 import {
   NetlinkWriter,
   NLM_F_ACK,
@@ -19,7 +19,7 @@ import {
   NLM_F_REQUEST,
   parseNetlinkAttributes,
   parseStringAttribute,
-} from './netlink-message.js';
+} from './netlink-message.ts';
 import {
   type AttachedProgram,
   attachTcx,
@@ -27,7 +27,7 @@ import {
   type LoadedProgram,
   listTcxPrograms,
   type TcDirection,
-} from './tcx.js';
+} from './tcx.ts';
 
 const RTM_NEWQDISC = 36;
 const RTM_NEWTFILTER = 44;

@@ -4,7 +4,7 @@
  * destination and retried after a while, since routes can change.
  */
 
-import type { Ip } from '../../core/ip.js';
+import type { Ip } from '../../core/ip.ts';
 
 /** Number of recent GSO failures after which GSO is disabled for a destination. */
 const LIMIT = 4;

@@ -8,11 +8,11 @@
  * the sender's sockaddr at byte 16, and the control messages at byte 48.
  * Source: recvmmsg(2), udp(7).
  */
-import type { SocketAddress } from '../../core/socket-address.js';
-import { Errno, errno } from '../libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
-import { MSG_DONTWAIT, SO_TIMESTAMP, SOL_SOCKET } from '../socket-options.js';
-import { SenderAddressCache } from './sender-address-cache.js';
+import type { SocketAddress } from '../../core/socket-address.ts';
+import { Errno, errno } from '../libc.ts';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.ts';
+import { MSG_DONTWAIT, SO_TIMESTAMP, SOL_SOCKET } from '../socket-options.ts';
+import { SenderAddressCache } from './sender-address-cache.ts';
 
 const HEADER_BYTES = 64;
 /** Field offsets in a slot's metadata block. */

@@ -12,12 +12,12 @@
  *
  * Source: sendmmsg(2), udp(7), ip(7) IP_PKTINFO, ipv6(7) IPV6_PKTINFO.
  */
-import type { SocketAddress, UnderlayPath } from '../../core/socket-address.js';
-import { Errno, errno } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { POLLOUT, PollSet } from '../poll.js';
-import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket-options.js';
-import { GsoFailureTracker } from './gso-failure-tracker.js';
+import type { SocketAddress, UnderlayPath } from '../../core/socket-address.ts';
+import { Errno, errno } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { POLLOUT, PollSet } from '../poll.ts';
+import { MSG_DONTWAIT, MSG_NOSIGNAL } from '../socket-options.ts';
+import { GsoFailureTracker } from './gso-failure-tracker.ts';
 
 const HEADER_BYTES = 64;
 const SEND_FLAGS = MSG_DONTWAIT | MSG_NOSIGNAL;

@@ -3,9 +3,9 @@
  * formatted only once. The cache has a fixed size, so traffic from unknown senders can evict
  * entries but cannot increase memory use.
  */
-import type { SocketAddress } from '../../core/socket-address.js';
-import type { NativeMemory } from '../native-memory.js';
-import { AF_INET6 } from '../socket-options.js';
+import type { SocketAddress } from '../../core/socket-address.ts';
+import type { NativeMemory } from '../native-memory.ts';
+import { AF_INET6 } from '../socket-options.ts';
 
 const SLOT_BITS = 10;
 

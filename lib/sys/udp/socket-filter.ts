@@ -2,9 +2,9 @@
  * Attaches classic BPF programs to sockets, either to select a socket within an SO_REUSEPORT group
  * or to filter received packets. Source: socket(7), linux/filter.h, linux/bpf_common.h.
  */
-import { checkSyscall, libc } from '../libc.js';
-import { NativeMemory } from '../native-memory.js';
-import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket-options.js';
+import { checkSyscall, libc } from '../libc.ts';
+import { NativeMemory } from '../native-memory.ts';
+import { SO_ATTACH_REUSEPORT_CBPF, SOL_SOCKET } from '../socket-options.ts';
 
 const INSTRUCTION_BYTES = 8;
 

@@ -5,12 +5,12 @@
  */
 
 import { totalmem } from 'node:os';
-import { WeaveError } from '../../core/errors.js';
-import { type Family, formatEndpoint, type Ip, ipFamily } from '../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.js';
-import { SocketAddress, type UnderlayPath } from '../../core/socket-address.js';
-import { checkSyscall, Errno, libc, sysError } from '../libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.js';
+import { WeaveError } from '../../core/errors.ts';
+import { type Family, formatEndpoint, type Ip, ipFamily } from '../../core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../core/mesh-ports.ts';
+import { SocketAddress, type UnderlayPath } from '../../core/socket-address.ts';
+import { checkSyscall, Errno, libc, sysError } from '../libc.ts';
+import { NativeMemory, SOCKADDR_BYTES } from '../native-memory.ts';
 import {
   AF_INET,
   AF_INET6,
@@ -24,12 +24,12 @@ import {
   setIntSocketOption,
   setSocketBufferSizes,
   trySetIntSocketOption,
-} from '../socket-options.js';
+} from '../socket-options.ts';
 import {
   attachSocketFilter,
   type ClassicBpfInstruction,
   ClassicBpfOpcode,
-} from './socket-filter.js';
+} from './socket-filter.ts';
 
 const IPPROTO_UDP = 17;
 const IPPROTO_IPV6 = 41;

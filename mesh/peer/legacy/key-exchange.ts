@@ -11,23 +11,23 @@
  *
  * Source: spec/weave-net-2/wire-protocol.md 3.3 to 3.7.
  */
-import { concatBytes, wipeBytes } from '../../../lib/core/bytes.js';
+import { concatBytes, wipeBytes } from '../../../lib/core/bytes.ts';
 import {
   deriveSessionKey,
   type KeyPair,
   keyPairFromPrivateKey,
-} from '../../../lib/core/crypto/nacl.js';
-import { NACL_KEY_BYTES } from '../../../lib/core/crypto/sizes.js';
-import type { PeerIdentity } from '../../topology/peer-entry.js';
-import { FrameCodec, type SessionCiphers } from '../frame-codec.js';
+} from '../../../lib/core/crypto/nacl.ts';
+import { NACL_KEY_BYTES } from '../../../lib/core/crypto/sizes.ts';
+import type { PeerIdentity } from '../../topology/peer-entry.ts';
+import { FrameCodec, type SessionCiphers } from '../frame-codec.ts';
 import {
   decodeFeatures,
   encodeFeatures,
   type HandshakeFeatureMap,
   type ParsedHandshakeFeatures,
   parseFeatures,
-} from '../handshake-features.js';
-import type { InputBuffer } from '../input-buffer.js';
+} from '../handshake-features.ts';
+import type { InputBuffer } from '../input-buffer.ts';
 import {
   assertEncryptionMatches,
   buildLocalFeatureMap,
@@ -39,8 +39,8 @@ import {
   type KeyExchangeDeps,
   MAX_FEATURE_MAP_BYTES,
   parseEncryptionFlag,
-} from '../key-exchange-common.js';
-import { LegacyMessageCipher } from './message-cipher.js';
+} from '../key-exchange-common.ts';
+import { LegacyMessageCipher } from './message-cipher.ts';
 
 /**
  * Maximum size of the first encrypted message from a peer that is not authenticated yet. The limit

@@ -8,8 +8,8 @@
  *
  * Source: spec/weave-net-2/wire-protocol.md 3.7.
  */
-import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
-import { NONCE_BYTES } from '../../../lib/core/crypto/sizes.js';
+import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.ts';
+import { NONCE_BYTES } from '../../../lib/core/crypto/sizes.ts';
 
 const OUTBOUND_BIT = 0x80;
 const TCP_BIT = 0x40;

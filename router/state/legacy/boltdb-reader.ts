@@ -20,8 +20,8 @@
  * inline. Integers are in host byte order, which is little-endian on all supported platforms.
  * Source: boltdb/bolt, page.go, db.go, bucket.go (layout only).
  */
-import { decodeUtf8, viewOf } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
+import { decodeUtf8, viewOf } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
 
 const MAGIC = 0xed0cdaed;
 const VERSION = 2;

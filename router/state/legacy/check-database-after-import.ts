@@ -5,14 +5,14 @@
 
 import { createHash } from 'node:crypto';
 import { createReadStream, statSync } from 'node:fs';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { orWipeNode } from '../../../lib/core/pod-advice.js';
-import { createSkippedCheck, type Problem } from '../../../lib/core/problem.js';
-import { sh } from '../../../lib/core/shell.js';
-import { LEGACY_DATABASE_NEWER } from '../../problems.js';
-import type { StateStore } from '../state-store.js';
-import { findLegacyDatabase } from './import-database.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { orWipeNode } from '../../../lib/core/pod-advice.ts';
+import { createSkippedCheck, type Problem } from '../../../lib/core/problem.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { LEGACY_DATABASE_NEWER } from '../../problems.ts';
+import type { StateStore } from '../state-store.ts';
+import { findLegacyDatabase } from './import-database.ts';
 
 /** The stored digest of a database that was already newer when this router first saw it. */
 const NEVER_IMPORTED = 'never imported';

@@ -5,17 +5,17 @@
  * Source: spec/weave-net-2/ipam.md 11.
  */
 
-import type { RingState } from '../../../ipam/allocator-types.js';
+import type { RingState } from '../../../ipam/allocator-types.ts';
 import {
   decodeLegacyAllocations,
   decodeLegacyPeerAddresses,
   decodePeerName,
   type LegacyAllocation,
-} from '../../../ipam/legacy/persisted-state.js';
-import { decodeRing } from '../../../ipam/peers/message-codec.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { readBoltBucket } from './boltdb-reader.js';
+} from '../../../ipam/legacy/persisted-state.ts';
+import { decodeRing } from '../../../ipam/peers/message-codec.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { readBoltBucket } from './boltdb-reader.ts';
 
 const BUCKET = 'top';
 /**

@@ -8,24 +8,24 @@
  */
 
 import { closeSync, existsSync, fstatSync, openSync, readFileSync } from 'node:fs';
-import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.js';
+import { legacyStateToSnapshot } from '../../../ipam/legacy/persisted-state.ts';
 import {
   cidrToRange,
   formatRange,
   formatRangeAsCidr,
   isSameRange,
-} from '../../../ipam/space/address-range.js';
-import { LEGACY_DATABASE_FILES } from '../../../lib/api/host-resource-names.js';
-import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.js';
-import { type Cidr, formatCidr } from '../../../lib/core/ip.js';
-import type { Logger } from '../../../lib/core/log.js';
-import { toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { Random } from '../../../lib/core/random.js';
-import { tryLock } from '../../../lib/sys/file-lock.js';
-import { IpamFileStore } from '../../../workloads/index.js';
-import { StateStore } from '../state-store.js';
-import { type LegacyRouterState, readLegacyRouterState } from './decode-state.js';
+} from '../../../ipam/space/address-range.ts';
+import { LEGACY_DATABASE_FILES } from '../../../lib/api/host-resource-names.ts';
+import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { type Cidr, formatCidr } from '../../../lib/core/ip.ts';
+import type { Logger } from '../../../lib/core/log.ts';
+import { toIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { Random } from '../../../lib/core/random.ts';
+import { tryLock } from '../../../lib/sys/file-lock.ts';
+import { IpamFileStore } from '../../../workloads/index.ts';
+import { StateStore } from '../state-store.ts';
+import { type LegacyRouterState, readLegacyRouterState } from './decode-state.ts';
 
 /** The maximum database size. Real databases are a few hundred kilobytes. */
 const MAX_FILE_BYTES = 256 * 2 ** 20;

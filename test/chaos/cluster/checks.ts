@@ -1,15 +1,15 @@
 /** The checks that must all pass together after each step. */
 import { readFileSync } from 'node:fs';
-import { isReady } from '../../support/cluster/cluster.js';
-import { compareCodes, type HealthCommand, parseProblems } from '../problem-codes.js';
-import { createRandom } from '../random.js';
-import type { Stage } from '../settle.js';
-import { type Check, type Violation, violation } from '../violation.js';
-import { expectHealth } from './expected-health.js';
-import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
-import { hasFault, isFollowing, isUp, type Model, NODES } from './model.js';
-import { addressesOf } from './probes.js';
-import type { Testbed } from './testbed.js';
+import { isReady } from '../../support/cluster/cluster.ts';
+import { compareCodes, type HealthCommand, parseProblems } from '../problem-codes.ts';
+import { createRandom } from '../random.ts';
+import type { Stage } from '../settle.ts';
+import { type Check, type Violation, violation } from '../violation.ts';
+import { expectHealth } from './expected-health.ts';
+import { listPaths, type Path, TrafficJudge } from './expected-traffic.ts';
+import { hasFault, isFollowing, isUp, type Model, NODES } from './model.ts';
+import { addressesOf } from './probes.ts';
+import type { Testbed } from './testbed.ts';
 
 const DAEMON_SET = '/apis/apps/v1/namespaces/kube-system/daemonsets/weave-net';
 

@@ -1,6 +1,6 @@
 /** Derives from the model which problem codes a node must and may report. */
-import { ABSENCE_CODES, type ExpectedHealth, UNREACHABLE_CODES } from '../problem-codes.js';
-import type { Fault, Model } from './model.js';
+import { ABSENCE_CODES, type ExpectedHealth, UNREACHABLE_CODES } from '../problem-codes.ts';
+import type { Fault, Model } from './model.ts';
 
 /** A request for the Secret or the Node can fail before a watch does. */
 const API_CODES = ['watch-failed', 'pods-blocked', 'operation-failed'];

@@ -6,8 +6,8 @@ import {
   allowed,
   type ClusterModel,
   type ModelConnection,
-} from '../../support/policies/model/specification.js';
-import { isUp, type Model, type Pod, type Protocol, type Service } from './model.js';
+} from '../../support/policies/model/specification.ts';
+import { isUp, type Model, type Pod, type Protocol, type Service } from './model.ts';
 
 /** The ports on which every pod listens. */
 export const POD_PORTS = [

@@ -1,5 +1,5 @@
 /** The state that the steps have put a cluster in. It contains no addresses of pods. */
-import type { Labels, PolicyText } from '../../support/policies/model/specification.js';
+import type { Labels, PolicyText } from '../../support/policies/model/specification.ts';
 
 export const NODES = ['node-1', 'node-2', 'node-3'];
 export const POD_SUBNET = '10.244.0.0/16';

@@ -2,15 +2,15 @@
  * Checks what must hold at every moment, even during a recovery: forbidden connections fail,
  * addresses are unique, and traffic between the nodes that a step does not touch keeps flowing.
  */
-import { underLoad } from '../../support/wait.js';
-import { createRandom } from '../random.js';
-import { type Violation, violation } from '../violation.js';
-import { listPaths, type Path, TrafficJudge } from './expected-traffic.js';
-import { isUp, type Model, NODES } from './model.js';
-import type { Step } from './operations.js';
-import { addressesOf } from './probes.js';
-import { orElse } from './router-logs.js';
-import type { Testbed } from './testbed.js';
+import { underLoad } from '../../support/wait.ts';
+import { createRandom } from '../random.ts';
+import { type Violation, violation } from '../violation.ts';
+import { listPaths, type Path, TrafficJudge } from './expected-traffic.ts';
+import { isUp, type Model, NODES } from './model.ts';
+import type { Step } from './operations.ts';
+import { addressesOf } from './probes.ts';
+import { orElse } from './router-logs.ts';
+import type { Testbed } from './testbed.ts';
 
 const TICK_MS = 100;
 const TICKS_PER_UPDATE = 3;

@@ -8,12 +8,12 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { requirePrograms } from '../../support/cluster/programs.js';
-import { requireTun } from '../../support/requirements.js';
-import { SEED_OFFSET } from '../../support/seed.js';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { requirePrograms } from '../../support/cluster/programs.ts';
+import { requireTun } from '../../support/requirements.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
 
-const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+const CHAOS = fileURLToPath(new URL('./run.ts', import.meta.url));
 
 test('ten minutes of chaos on a Kubernetes cluster find no violation', (t) => {
   if (requirePrograms(t) === null || !requireTun(t)) return;

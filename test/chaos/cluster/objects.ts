@@ -1,6 +1,6 @@
 /** Converts the model's objects to those of the Kubernetes API. */
-import { BUSYBOX_IMAGE } from '../../support/cluster/images.js';
-import type { Model, Pod, Service } from './model.js';
+import { BUSYBOX_IMAGE } from '../../support/cluster/images.ts';
+import type { Model, Pod, Service } from './model.ts';
 
 /** The environment variable by which the test finds a pod's process. */
 export const POD_VARIABLE = 'CHAOS_POD';

@@ -1,17 +1,17 @@
 /** The steps of the cluster mode, and the choice of the next one. */
 import { existsSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
-import { manifestText } from '../../support/cluster/cluster.js';
-import { NETWORKS } from '../../support/cluster/networks.js';
+import { manifestText } from '../../support/cluster/cluster.ts';
+import { NETWORKS } from '../../support/cluster/networks.ts';
 import {
   type Labels,
   NAMESPACES,
   type PeerText,
   type PortText,
-} from '../../support/policies/model/specification.js';
-import type { Random } from '../random.js';
-import { type Violation, violation } from '../violation.js';
-import { type Fault, hasFault, isFollowing, isUp, type Model, NODES, type Pod } from './model.js';
+} from '../../support/policies/model/specification.ts';
+import type { Random } from '../random.ts';
+import { type Violation, violation } from '../violation.ts';
+import { type Fault, hasFault, isFollowing, isUp, type Model, NODES, type Pod } from './model.ts';
 import {
   podObject,
   podsPath,
@@ -19,10 +19,10 @@ import {
   policyObject,
   serviceObject,
   servicesPath,
-} from './objects.js';
-import { HUNG_ROUTER_MS, type Timer } from './recovery.js';
-import { orElse } from './router-logs.js';
-import type { Testbed } from './testbed.js';
+} from './objects.ts';
+import { HUNG_ROUTER_MS, type Timer } from './recovery.ts';
+import { orElse } from './router-logs.ts';
+import type { Testbed } from './testbed.ts';
 
 const MAX_PODS = 9;
 const MIN_PODS = 4;

@@ -4,9 +4,9 @@
  */
 import { createServer } from 'node:net';
 import { networkInterfaces } from 'node:os';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.js';
-import { type Machine, type Path, POD_PORTS } from './expected-traffic.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.ts';
+import { type Machine, type Path, POD_PORTS } from './expected-traffic.ts';
 
 /** Shorter than a second, after which TCP would send the SYN again, under other policies. */
 const TIMEOUT_MS = 800;

@@ -1,6 +1,6 @@
 /** How long the cluster may take to match the model after each step. */
-import { underLoad } from '../../support/wait.js';
-import { TIMERS as HOST_TIMERS } from '../recovery.js';
+import { underLoad } from '../../support/wait.ts';
+import { TIMERS as HOST_TIMERS } from '../recovery.ts';
 
 const { gossip, redial, pathTimeout, pathProbe } = HOST_TIMERS;
 

@@ -1,10 +1,10 @@
 /** Formats the results of the cluster mode. */
-import { formatSafetyNotice, type Violation } from '../violation.js';
-import { NODES } from './model.js';
-import type { Step } from './operations.js';
-import type { LogLine } from './router-logs.js';
-import type { StepResult } from './session.js';
-import type { Testbed } from './testbed.js';
+import { formatSafetyNotice, type Violation } from '../violation.ts';
+import { NODES } from './model.ts';
+import type { Step } from './operations.ts';
+import type { LogLine } from './router-logs.ts';
+import type { StepResult } from './session.ts';
+import type { Testbed } from './testbed.ts';
 
 const MAX_VIOLATIONS_SHOWN = 8;
 const MAX_LOG_LINES = 60;

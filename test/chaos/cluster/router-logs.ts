@@ -1,7 +1,7 @@
 /** Collects the logs of all Weave Net containers before the kubelet deletes them. */
 import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import type { ClusterNode } from '../../support/cluster/node.js';
+import type { ClusterNode } from '../../support/cluster/node.ts';
 
 export interface LogLine {
   readonly atMs: number;

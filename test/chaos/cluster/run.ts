@@ -3,17 +3,17 @@
 import { randomInt } from 'node:crypto';
 import { appendFileSync, mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { parseProgramOptions } from '../../../lib/core/io/developer-tools.js';
-import { requirePrograms } from '../../support/cluster/programs.js';
-import { Lab } from '../../support/lab/lab.js';
-import { projectRoot } from '../../support/vectors.js';
-import { createRandom } from '../random.js';
-import { createModel } from './model.js';
-import { OPERATIONS, pickStep, planStep, type Step } from './operations.js';
-import { formatFailure, formatLogLine, formatRecoveries, formatStep } from './report.js';
-import { RouterLogs } from './router-logs.js';
-import { Session, type StepResult } from './session.js';
-import { Testbed } from './testbed.js';
+import { parseProgramOptions } from '../../../lib/core/io/developer-tools.ts';
+import { requirePrograms } from '../../support/cluster/programs.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { createRandom } from '../random.ts';
+import { createModel } from './model.ts';
+import { OPERATIONS, pickStep, planStep, type Step } from './operations.ts';
+import { formatFailure, formatLogLine, formatRecoveries, formatStep } from './report.ts';
+import { RouterLogs } from './router-logs.ts';
+import { Session, type StepResult } from './session.ts';
+import { Testbed } from './testbed.ts';
 
 const HELP = `npm run chaos -- --cluster [OPTION...]
   Runs random operations and faults on a Kubernetes cluster, and checks them against a model.

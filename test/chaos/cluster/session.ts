@@ -1,12 +1,12 @@
 /** Runs steps on one cluster, and checks each of them. */
-import { settle } from '../settle.js';
-import { type Violation, violation } from '../violation.js';
-import { listStages } from './checks.js';
-import { hasFault, isFollowing, type Model, NODES } from './model.js';
-import { Monitor } from './monitor.js';
-import { OPERATIONS, type Step } from './operations.js';
-import { recoveryLimitMs, TIMERS, type Timer } from './recovery.js';
-import type { Testbed } from './testbed.js';
+import { settle } from '../settle.ts';
+import { type Violation, violation } from '../violation.ts';
+import { listStages } from './checks.ts';
+import { hasFault, isFollowing, type Model, NODES } from './model.ts';
+import { Monitor } from './monitor.ts';
+import { OPERATIONS, type Step } from './operations.ts';
+import { recoveryLimitMs, TIMERS, type Timer } from './recovery.ts';
+import type { Testbed } from './testbed.ts';
 
 /** A router may apply a change this long after the checks have passed, if it affects no probe. */
 const UNSEEN_CHANGE_MS = 3000;

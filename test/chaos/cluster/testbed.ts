@@ -1,19 +1,19 @@
 /** The running cluster, with cheap ways to change and observe it. */
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { Cluster, isReady, manifestText, type PodView } from '../../support/cluster/cluster.js';
-import type { ClusterNode } from '../../support/cluster/node.js';
-import { type Programs, searchPath } from '../../support/cluster/programs.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { NAMESPACES } from '../../support/policies/model/specification.js';
-import { type RunResult, run } from '../../support/shell.js';
-import { connectFrom, REQUEST_TIMEOUT_MS, send } from '../../support/traffic/netns-sockets.js';
-import { waitFor } from '../../support/wait.js';
-import type { Machine } from './expected-traffic.js';
-import { hasFault, type Model, NODES, POD_SUBNET } from './model.js';
-import { POD_VARIABLE, podsPath } from './objects.js';
-import { addressesOf, Prober } from './probes.js';
-import { orElse } from './router-logs.js';
+import { Cluster, isReady, manifestText, type PodView } from '../../support/cluster/cluster.ts';
+import type { ClusterNode } from '../../support/cluster/node.ts';
+import { type Programs, searchPath } from '../../support/cluster/programs.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { NAMESPACES } from '../../support/policies/model/specification.ts';
+import { type RunResult, run } from '../../support/shell.ts';
+import { connectFrom, REQUEST_TIMEOUT_MS, send } from '../../support/traffic/netns-sockets.ts';
+import { waitFor } from '../../support/wait.ts';
+import type { Machine } from './expected-traffic.ts';
+import { hasFault, type Model, NODES, POD_SUBNET } from './model.ts';
+import { POD_VARIABLE, podsPath } from './objects.ts';
+import { addressesOf, Prober } from './probes.ts';
+import { orElse } from './router-logs.ts';
 
 const OUTSIDE_ADDRESS = '198.51.100.200';
 const ROUTER_API_PORT = 6784;

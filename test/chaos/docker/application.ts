@@ -1,6 +1,6 @@
 /** Generates an application of one to three Compose projects, and writes their Compose files. */
-import { IMAGE } from '../../support/lab/docker.js';
-import type { Random } from '../random.js';
+import { IMAGE } from '../../support/lab/docker.ts';
+import type { Random } from '../random.ts';
 
 export const HOSTS = ['host1', 'host2', 'host3'] as const;
 export const [ADMIN] = HOSTS;

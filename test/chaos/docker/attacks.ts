@@ -4,8 +4,8 @@
  * the victim's network, without the need for an answer to ARP.
  */
 import { close, readFileSync, writeSync } from 'node:fs';
-import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import {
   type AddressPair,
   arp,
@@ -17,12 +17,12 @@ import {
   linkLocal,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { type Application, PORT, WEAVE } from './application.js';
-import { trackDatagram, waitForProbes } from './probes.js';
-import { listRunning, NOTHING, on, type Question, type Situation } from './questions.js';
-import { type Container, type Interface, listInterfaces, netnsOf, type Site } from './site.js';
-import { OUTSIDE_ADDRESS } from './testbed.js';
+} from '../../support/traffic/frames.ts';
+import { type Application, PORT, WEAVE } from './application.ts';
+import { trackDatagram, waitForProbes } from './probes.ts';
+import { listRunning, NOTHING, on, type Question, type Situation } from './questions.ts';
+import { type Container, type Interface, listInterfaces, netnsOf, type Site } from './site.ts';
+import { OUTSIDE_ADDRESS } from './testbed.ts';
 
 /** No VLAN tag, and VLAN 0, which the receiver strips but many filters don't look behind. */
 const TAGGINGS = [[], [0]];

@@ -4,15 +4,15 @@ import { cpSync, existsSync, mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import * as z from 'zod';
-import { JournalledFile } from '../../../lib/core/io/journalled-file.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { parseJsonOutput } from '../problem-codes.js';
-import { type Check, type Violation, violation } from '../violation.js';
-import type { HostName } from './application.js';
-import type { Site } from './site.js';
-import type { Testbed } from './testbed.js';
+import { JournalledFile } from '../../../lib/core/io/journalled-file.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { parseJsonOutput } from '../problem-codes.ts';
+import { type Check, type Violation, violation } from '../violation.ts';
+import type { HostName } from './application.ts';
+import type { Site } from './site.ts';
+import type { Testbed } from './testbed.ts';
 
 export const unless = (isMet: boolean, kind: string, subject: string, detail: string) =>
   isMet ? [] : [violation(kind, subject, detail)];

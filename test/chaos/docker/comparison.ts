@@ -1,10 +1,10 @@
 /** Runs one application with bridges and on Weave Net, and compares them after each step. */
 import { setTimeout as delay } from 'node:timers/promises';
-import { recoveryLimitMs, type Timer } from '../recovery.js';
-import { type Stage, settle } from '../settle.js';
-import { type Check, type Violation, violation } from '../violation.js';
-import { type Application, HOSTS, type HostName, replicasOf } from './application.js';
-import { listAttacks, listIntrusions } from './attacks.js';
+import { recoveryLimitMs, type Timer } from '../recovery.ts';
+import { type Stage, settle } from '../settle.ts';
+import { type Check, type Violation, violation } from '../violation.ts';
+import { type Application, HOSTS, type HostName, replicasOf } from './application.ts';
+import { listAttacks, listIntrusions } from './attacks.ts';
 import {
   checkAddresses,
   checkDoctor,
@@ -13,7 +13,7 @@ import {
   listAddresses,
   orViolation,
   unless,
-} from './checks.js';
+} from './checks.ts';
 import {
   listClientAddresses,
   listConnections,
@@ -23,10 +23,10 @@ import {
   NOTHING,
   type Question,
   type Situation,
-} from './questions.js';
-import { finishAll, Site } from './site.js';
-import type { Step } from './steps.js';
-import type { Testbed } from './testbed.js';
+} from './questions.ts';
+import { finishAll, Site } from './site.ts';
+import type { Step } from './steps.ts';
+import type { Testbed } from './testbed.ts';
 
 /** The number of containers that attack in each step. They take turns. */
 const ATTACKERS = 3;

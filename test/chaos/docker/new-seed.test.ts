@@ -8,13 +8,13 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import { requireTun } from '../../support/requirements.js';
-import { SEED_OFFSET } from '../../support/seed.js';
-import { installCompose } from './testbed.js';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import { requireTun } from '../../support/requirements.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
+import { installCompose } from './testbed.ts';
 
-const CHAOS = fileURLToPath(new URL('./run.js', import.meta.url));
+const CHAOS = fileURLToPath(new URL('./run.ts', import.meta.url));
 
 test("ten minutes of generated applications agree with Docker's bridges", (t) => {
   if (!requireDocker(t, '26') || !requireDocker(t, '29') || !requireTun(t)) return;

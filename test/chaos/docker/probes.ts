@@ -5,9 +5,9 @@
 import { createServer, isIPv6 } from 'node:net';
 import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import dns from 'dns-packet';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.js';
-import { PORT } from './application.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { connectFrom, openUdpSocket } from '../../support/traffic/netns-sockets.ts';
+import { PORT } from './application.ts';
 
 /** Shorter than a second, after which TCP would send the SYN again. */
 const TIMEOUT_MS = 700;

@@ -9,11 +9,11 @@ import {
   replicasOf,
   type Service,
   WEAVE,
-} from './application.js';
-import { type DnsResult, PUBLIC_NAME, type RecordType, type Station } from './probes.js';
-import { type Container, listInterfaces, netnsOf, type Site } from './site.js';
-import { NEW_NAMES } from './steps.js';
-import { OUTSIDE_ADDRESS, toIpv6 } from './testbed.js';
+} from './application.ts';
+import { type DnsResult, PUBLIC_NAME, type RecordType, type Station } from './probes.ts';
+import { type Container, listInterfaces, netnsOf, type Site } from './site.ts';
+import { NEW_NAMES } from './steps.ts';
+import { OUTSIDE_ADDRESS, toIpv6 } from './testbed.ts';
 
 /** Something that can be asked on either side. The answers contain no address or ID. */
 export interface Question {

@@ -3,17 +3,17 @@
 import { randomInt } from 'node:crypto';
 import { copyFileSync, existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { parseProgramOptions } from '../../../lib/core/io/developer-tools.js';
-import { ENGINE_NAMES, findEngine } from '../../support/lab/docker-engines.js';
-import { projectRoot } from '../../support/vectors.js';
-import { holdFor } from '../../support/wait.js';
-import { createRandom } from '../random.js';
-import { formatSafetyNotice, type Violation } from '../violation.js';
-import { formatApplication, generateApplication, HOSTS } from './application.js';
-import { listAddresses } from './checks.js';
-import { Comparison, type Counts, type StepResult } from './comparison.js';
-import { generateSteps, OPERATIONS, type Step } from './steps.js';
-import { installCompose, Testbed } from './testbed.js';
+import { parseProgramOptions } from '../../../lib/core/io/developer-tools.ts';
+import { ENGINE_NAMES, findEngine } from '../../support/lab/docker-engines.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { holdFor } from '../../support/wait.ts';
+import { createRandom } from '../random.ts';
+import { formatSafetyNotice, type Violation } from '../violation.ts';
+import { formatApplication, generateApplication, HOSTS } from './application.ts';
+import { listAddresses } from './checks.ts';
+import { Comparison, type Counts, type StepResult } from './comparison.ts';
+import { generateSteps, OPERATIONS, type Step } from './steps.ts';
+import { installCompose, Testbed } from './testbed.ts';
 
 const DEFAULT_ENGINES = '26,29,29-nftables,29';
 

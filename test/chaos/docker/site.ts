@@ -1,11 +1,11 @@
 /** Runs an application on one side of the comparison, and reports what its containers have. */
 import { existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { networkInterfaces } from 'node:os';
-import { withNetns } from '../../../lib/sys/netns.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { send } from '../../support/traffic/netns-sockets.js';
-import { waitFor } from '../../support/wait.js';
-import { parseJsonOutput } from '../problem-codes.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { send } from '../../support/traffic/netns-sockets.ts';
+import { waitFor } from '../../support/wait.ts';
+import { parseJsonOutput } from '../problem-codes.ts';
 import {
   ADMIN,
   type Application,
@@ -17,8 +17,8 @@ import {
   SICK_FILE,
   toComposeFile,
   WEAVE,
-} from './application.js';
-import { Prober, type Station } from './probes.js';
+} from './application.ts';
+import { Prober, type Station } from './probes.ts';
 
 const HEALTH_DEADLINE_MS = 5000;
 

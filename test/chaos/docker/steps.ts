@@ -1,6 +1,6 @@
 /** Generates the lifecycle steps of an application. */
-import type { Random } from '../random.js';
-import type { Timer } from '../recovery.js';
+import type { Random } from '../random.ts';
+import type { Timer } from '../recovery.ts';
 import {
   ALIASES,
   type Application,
@@ -9,9 +9,9 @@ import {
   type Replica,
   replicasOf,
   type Service,
-} from './application.js';
-import type { Site } from './site.js';
-import type { Testbed } from './testbed.js';
+} from './application.ts';
+import type { Site } from './site.ts';
+import type { Testbed } from './testbed.ts';
 
 /** The names that the steps give to containers. */
 export const NEW_NAMES = ['renamed', 'store'];

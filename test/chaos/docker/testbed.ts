@@ -6,18 +6,18 @@
  *   outside               192.0.2.100      a client, a server and the upstream DNS server
  */
 import { symlinkSync, writeFileSync } from 'node:fs';
-import { installFromCondaForge } from '../../support/conda-forge.js';
-import { IMAGE, packImage } from '../../support/lab/docker.js';
-import type { EngineName } from '../../support/lab/docker-engines.js';
-import { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { addAddresses, NEAR } from '../../support/lab/underlay.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
-import { connectFrom, send } from '../../support/traffic/netns-sockets.js';
-import { holdFor } from '../../support/wait.js';
-import { HOSTS, type HostName, WEAVE } from './application.js';
-import { listen, type Station, serveUpstreamDns } from './probes.js';
-import { finishAll, type Machine, netnsOf } from './site.js';
+import { installFromCondaForge } from '../../support/conda-forge.ts';
+import { IMAGE, packImage } from '../../support/lab/docker.ts';
+import type { EngineName } from '../../support/lab/docker-engines.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { addAddresses, NEAR } from '../../support/lab/underlay.ts';
+import { WholeHost } from '../../support/lab/whole-host.ts';
+import { connectFrom, send } from '../../support/traffic/netns-sockets.ts';
+import { holdFor } from '../../support/wait.ts';
+import { HOSTS, type HostName, WEAVE } from './application.ts';
+import { listen, type Station, serveUpstreamDns } from './probes.ts';
+import { finishAll, type Machine, netnsOf } from './site.ts';
 
 export const OUTSIDE_ADDRESS = '192.0.2.100';
 /** Returns the IPv6 address of the machine with this IPv4 address. */

@@ -8,12 +8,12 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { e2e } from '../../support/e2e.js';
-import { addressOf, type ChainedPlugin, CniChain } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { AGENT, agentIn } from '../../support/lab/workload.js';
+import { e2e } from '../../support/e2e.ts';
+import { addressOf, type ChainedPlugin, CniChain } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { AGENT, agentIn } from '../../support/lab/workload.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/16'];
 const POD_PORT = 8000;

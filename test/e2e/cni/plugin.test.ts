@@ -18,15 +18,15 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { listSpooledRequests } from '../../../lib/api/io/cni-spool.js';
-import { e2e, e2eOnEitherPath, startMesh } from '../../support/e2e.js';
-import { addressOf, CniRuntime, type Pod, WEAVE_NET } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { waitFor } from '../../support/wait.js';
+import { listSpooledRequests } from '../../../lib/api/io/cni-spool.ts';
+import { e2e, e2eOnEitherPath, startMesh } from '../../support/e2e.ts';
+import { addressOf, CniRuntime, type Pod, WEAVE_NET } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/16'];
 /** Number of concurrent plugin calls. Each is a Node process that uses about 0.1 s of CPU time. */

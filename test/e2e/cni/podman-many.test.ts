@@ -9,15 +9,15 @@
  */
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
-import { e2e } from '../../support/e2e.js';
-import { CniRuntime } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { runSync } from '../../support/shell.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { CniRuntime } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { PodmanHost, requirePodman } from '../../support/lab/podman.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { runSync } from '../../support/shell.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RANGE = '10.37.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];

@@ -6,13 +6,13 @@
  * @tools cni-plugins iptables podman
  */
 import assert from 'node:assert/strict';
-import { e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { PodmanHost, requirePodman } from '../../support/lab/podman.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { PodmanHost, requirePodman } from '../../support/lab/podman.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RANGE = '10.37.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];

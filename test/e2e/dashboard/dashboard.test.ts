@@ -9,23 +9,23 @@ import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { Page } from 'playwright-core';
-import type { NetworkOverview } from '../../../lib/api/network-overview.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
-import { ApiServer } from '../../../router/http/server.js';
-import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import { ApiRejectionCounters } from '../../../router/http/rejection-counters.ts';
+import { ApiServer } from '../../../router/http/server.ts';
+import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.ts';
 import {
   nicknameOf,
   type SimulatedFaults,
   syntheticHistory,
   syntheticReportWithRoles as syntheticReport,
-} from '../../support/browser/synthetic-network.js';
-import { reportDuration } from '../../support/durations.js';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { FakeRouter } from '../../support/fakes/router.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/browser/synthetic-network.ts';
+import { reportDuration } from '../../support/durations.ts';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { FakeRouter } from '../../support/fakes/router.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const screenshotDir = process.env['WEAVE_SCREENSHOTS'] ?? '';
 const WIDE = { width: 1280, height: 800 };

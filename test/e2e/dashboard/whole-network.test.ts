@@ -7,14 +7,14 @@
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import type { NetworkHistory } from '../../../lib/api/network-overview.js';
-import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.js';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { demoteOtherAdmins, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { runSync } from '../../support/shell.js';
-import { waitFor } from '../../support/wait.js';
+import type { NetworkHistory } from '../../../lib/api/network-overview.ts';
+import { assertAccessible, openPage, requireBrowser } from '../../support/browser/browser.ts';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { demoteOtherAdmins, Member, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { runSync } from '../../support/shell.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 const SIZES = { wide: { width: 1280, height: 1120 }, phone: { width: 390, height: 1500 } };

@@ -7,14 +7,14 @@
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import type { NetworkOverview } from '../../../lib/api/network-overview.js';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import { type FakeContainer, FakeEngine } from '../../support/fakes/engine.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { dig, digShort } from '../../support/traffic/dns-client.js';
-import { waitFor } from '../../support/wait.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.ts';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import { type FakeContainer, FakeEngine } from '../../support/fakes/engine.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { dig, digShort } from '../../support/traffic/dns-client.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const TOOLS = ['dig'];
 const DEADLINE_MS = 5_000;

@@ -8,12 +8,12 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { dig, digShort } from '../../support/traffic/dns-client.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { dig, digShort } from '../../support/traffic/dns-client.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 const TOOLS = ['dig', 'dnsmasq'];
 const RESOLVERS = ['198.51.100.2', '198.51.100.102'] as const;

@@ -8,14 +8,14 @@
  * @tools dig
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../../support/durations.js';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { dig, digShort } from '../../support/traffic/dns-client.js';
-import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
+import { reportDuration } from '../../support/durations.ts';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { dig, digShort } from '../../support/traffic/dns-client.ts';
+import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.ts';
 
 const TOOLS = ['dig'];
 /**

@@ -10,13 +10,13 @@
  * @tools busybox dig
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { dig, digShort, setResolvConf } from '../../support/traffic/dns-client.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { dig, digShort, setResolvConf } from '../../support/traffic/dns-client.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 const TOOLS = ['dig', 'busybox'];
 const SERVED_MS = 5_000;

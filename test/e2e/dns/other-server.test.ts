@@ -10,15 +10,15 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
   removeContainers,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
+} from '../../support/lab/compose-hosts.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
 import {
   FILTERED,
   findAnsweringServer,
@@ -27,8 +27,8 @@ import {
   startFilter,
   startFilterContainer,
   stopFilter,
-} from '../../support/traffic/dns-filter.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/traffic/dns-filter.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const WEB = 'ip netns exec web';

@@ -7,12 +7,12 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { installCompose } from '../../chaos/docker/testbed.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import { defaultEngineName } from '../../support/lab/docker-engines.js';
-import { requireTun } from '../../support/requirements.js';
+import { installCompose } from '../../chaos/docker/testbed.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import { defaultEngineName } from '../../support/lab/docker-engines.ts';
+import { requireTun } from '../../support/requirements.ts';
 
-const CHAOS = fileURLToPath(new URL('../../chaos/docker/run.js', import.meta.url));
+const CHAOS = fileURLToPath(new URL('../../chaos/docker/run.ts', import.meta.url));
 /** This application has every kind of network, links, a health check and a shared namespace. */
 const SEED = 22;
 const STEPS = ['connect', 'recreate', 'disconnect', 'kill-router', 'reboot'];

@@ -14,7 +14,7 @@ import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   inspect,
@@ -25,17 +25,17 @@ import {
   removeContainers,
   requireCompose,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { programsOfImages } from '../../support/lab/stand-in-images.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import type { HttpOutcome } from '../../support/traffic/http-agent.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { programsOfImages } from '../../support/lab/stand-in-images.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import type { HttpOutcome } from '../../support/traffic/http-agent.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const EXAMPLE = join(projectRoot, 'examples/compose');
-const AGENT = fileURLToPath(new URL('../../support/traffic/http-agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('../../support/traffic/http-agent.ts', import.meta.url));
 const IMAGES = ['nginx:alpine', 'python:3-alpine', 'redis:alpine'] as const;
 const SOON_MS = 20_000;
 /** The number of consecutive good responses that count as recovery. */

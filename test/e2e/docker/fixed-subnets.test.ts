@@ -7,19 +7,19 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
   removeContainers,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import { ContainerPort } from '../../support/lab/container-port.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { ContainerPort } from '../../support/lab/container-port.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const CREATE =

@@ -12,8 +12,8 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.js';
-import { e2e } from '../../support/e2e.js';
+import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.ts';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -21,11 +21,11 @@ import {
   problemsOn,
   removeContainers,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import { testPlacementLimits } from '../../support/lab/placement-limits.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { testPlacementLimits } from '../../support/lab/placement-limits.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const CREATE = 'docker network create --internal -d weavemesh --ipam-driver weavemesh private';

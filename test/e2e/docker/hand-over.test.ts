@@ -4,10 +4,10 @@
  * @tools busybox docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
-import { bootClones, findTokens, roleOf } from '../../support/lab/clones.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { bootClones, findTokens, roleOf } from '../../support/lab/clones.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import { waitFor } from '../../support/wait.ts';
 
 e2e("a founder's Docker network keeps working after the hand-over", [], async (lab, t) => {
   if (!requireDocker(t)) return;

@@ -7,7 +7,7 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -20,11 +20,11 @@ import {
   removeContainers,
   requireCompose,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import { ContainerPort } from '../../support/lab/container-port.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { ContainerPort } from '../../support/lab/container-port.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 const CREATE = 'docker network create --driver=weavemesh --ipam-driver=weavemesh';

@@ -5,7 +5,7 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -16,9 +16,9 @@ import {
   removeContainers,
   requireCompose,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const IDLE = 'image: busybox, stop_signal: SIGKILL';
 const SMALL = `services: { db: { ${IDLE} } }`;

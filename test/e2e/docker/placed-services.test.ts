@@ -5,8 +5,8 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { installFromCondaForge } from '../../support/conda-forge.js';
-import { e2e } from '../../support/e2e.js';
+import { installFromCondaForge } from '../../support/conda-forge.ts';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -15,10 +15,10 @@ import {
   move,
   removeContainers,
   requireCompose,
-} from '../../support/lab/compose-hosts.js';
-import { defaultEngineName } from '../../support/lab/docker-engines.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { defaultEngineName } from '../../support/lab/docker-engines.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const IDLE = 'image: busybox, stop_signal: SIGKILL';
 

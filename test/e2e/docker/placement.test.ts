@@ -9,7 +9,7 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -22,10 +22,10 @@ import {
   removeContainers,
   requireCompose,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import { programsOfImages } from '../../support/lab/stand-in-images.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { programsOfImages } from '../../support/lab/stand-in-images.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const IDLE = 'image: busybox, stop_signal: SIGKILL';
 const REDIS =

@@ -7,15 +7,15 @@
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { sendContainerEngineRequest } from '../../../workloads/registry/container-engine-api.js';
-import { e2e } from '../../support/e2e.js';
-import { DockerHost } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { sendContainerEngineRequest } from '../../../workloads/registry/container-engine-api.ts';
+import { e2e } from '../../support/e2e.ts';
+import { DockerHost } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 import {
   findNic,
   pluginTest,
@@ -24,7 +24,7 @@ import {
   SOON_MS,
   waitForName,
   waitForNetwork,
-} from './plugin-rig.js';
+} from './plugin-rig.ts';
 
 pluginTest('an updater can recreate a container from its settings', async ({ docker }) => {
   await docker.ok('network', 'create', '--driver=weavemesh', '--ipam-driver=weavemesh', 'closed');

@@ -1,12 +1,12 @@
 /** Sets up the Docker hosts for the tests of the network plugin. */
 import type { TestContext } from 'node:test';
-import { e2e } from '../../support/e2e.js';
-import { DockerHost, type DockerOptions } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { runSync } from '../../support/shell.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { DockerHost, type DockerOptions } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { runSync } from '../../support/shell.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 /**
  * The default subnet leaves room for other networks, because a container cannot join two that

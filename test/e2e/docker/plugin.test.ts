@@ -9,15 +9,15 @@
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { DockerHost, IMAGE } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { DockerHost, IMAGE } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
 import {
   advertisement,
   arp,
@@ -29,8 +29,8 @@ import {
   linkLocal,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 import {
   findNic,
   type Nic,
@@ -42,7 +42,7 @@ import {
   shellIn,
   waitForName,
   waitForNetwork,
-} from './plugin-rig.js';
+} from './plugin-rig.ts';
 
 /** Claims the victim's addresses and checks that `observer` and the bridge ignore it. */
 function assertCannotForge(

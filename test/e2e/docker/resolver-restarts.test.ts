@@ -5,13 +5,13 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { DnsDiversion } from '../../../features/docker/resolver/dns-diversion.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { DockerHost } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { underLoad, waitFor } from '../../support/wait.js';
-import { lookUp, RANGE, resolverTest, SOON_MS, service } from './resolver-rig.js';
+import { DnsDiversion } from '../../../features/docker/resolver/dns-diversion.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { DockerHost } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { underLoad, waitFor } from '../../support/wait.ts';
+import { lookUp, RANGE, resolverTest, SOON_MS, service } from './resolver-rig.ts';
 
 resolverTest(
   'names resolve throughout an upgrade, and local ones while the router is stopped',

@@ -1,17 +1,17 @@
 /** Sets up Docker hosts and sends DNS queries for the tests of the containers' resolver. */
 import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
-import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import { DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { openInetSocket } from '../../../lib/sys/inet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e } from '../../support/e2e.js';
-import { DockerHost } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.ts';
+import { DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { openInetSocket } from '../../../lib/sys/inet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e } from '../../support/e2e.ts';
+import { DockerHost } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { underLoad, waitFor } from '../../support/wait.ts';
 
 export const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
 export const SOON_MS = 20_000;

@@ -8,16 +8,16 @@
  */
 import assert from 'node:assert/strict';
 import { encode } from 'dns-packet';
-import { DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.js';
-import { IMAGE } from '../../support/lab/docker.js';
+import { DOCKER_RESOLVER } from '../../../features/docker/resolver/dns-diversion.ts';
+import { IMAGE } from '../../support/lab/docker.ts';
 import {
   assertWithstandsFlood,
   buildPointerQuery,
   type Flood,
   pipelineDnsQuery,
-} from '../../support/traffic/floods.js';
-import { waitFor } from '../../support/wait.js';
-import { lookUp, resolverTest, SOON_MS, service } from './resolver-rig.js';
+} from '../../support/traffic/floods.ts';
+import { waitFor } from '../../support/wait.ts';
+import { lookUp, resolverTest, SOON_MS, service } from './resolver-rig.ts';
 
 resolverTest(
   'on the open network, a short name means its containers and the other workloads of all hosts',

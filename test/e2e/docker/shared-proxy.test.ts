@@ -12,7 +12,7 @@
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
@@ -24,12 +24,12 @@ import {
   removeContainers,
   requireCompose,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import { ContainerPort } from '../../support/lab/container-port.js';
-import { programsOfImages } from '../../support/lab/stand-in-images.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { projectRoot } from '../../support/vectors.js';
-import { holdFor, underLoad, waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { ContainerPort } from '../../support/lab/container-port.ts';
+import { programsOfImages } from '../../support/lab/stand-in-images.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { holdFor, underLoad, waitFor } from '../../support/wait.ts';
 
 const EXAMPLES = join(projectRoot, 'examples');
 const PROXY = 'proxy-caddy-1';

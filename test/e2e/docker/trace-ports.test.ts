@@ -5,15 +5,15 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
   removeContainers,
-} from '../../support/lab/compose-hosts.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const SERVE = 'busybox busybox httpd -f -p 80';

@@ -4,14 +4,14 @@
  * @tools docker iptables
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   installCompose,
   removeContainers,
   requireCompose,
-} from '../../support/lab/compose-hosts.js';
-import { projectRoot } from '../../support/vectors.js';
+} from '../../support/lab/compose-hosts.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const PROJECT = 'services: { db: { image: busybox, stop_signal: SIGKILL } }';
 

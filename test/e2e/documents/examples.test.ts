@@ -27,14 +27,14 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { e2e } from '../../support/e2e.js';
-import { requireDocker } from '../../support/lab/docker.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { NEAR } from '../../support/lab/underlay.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
-import { requireTool } from '../../support/requirements.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { requireDocker } from '../../support/lab/docker.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { NEAR } from '../../support/lab/underlay.ts';
+import { WholeHost } from '../../support/lab/whole-host.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** The test file that covers each section's `sh` blocks, keyed by section title prefix. */
 const TESTED_ELSEWHERE = {

@@ -6,13 +6,13 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import { findTokens } from '../../support/lab/clones.js';
-import { removeContainers } from '../../support/lab/compose-hosts.js';
-import { bootCrowd } from '../../support/lab/crowded-host.js';
-import { NEIGHBOUR_PROGRAMS, NEIGHBOURS_SCRIPT } from '../../support/lab/neighbours.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { findTokens } from '../../support/lab/clones.ts';
+import { removeContainers } from '../../support/lab/compose-hosts.ts';
+import { bootCrowd } from '../../support/lab/crowded-host.ts';
+import { NEIGHBOUR_PROGRAMS, NEIGHBOURS_SCRIPT } from '../../support/lab/neighbours.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 

@@ -9,11 +9,11 @@ import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { HostDeps } from '../../../host/linux/host-deps.js';
-import { parseCidr } from '../../../lib/core/ip.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { holdFor } from '../../support/wait.js';
-import { HostFixture, hasErrorCode, run } from './rig.js';
+import type { HostDeps } from '../../../host/linux/host-deps.ts';
+import { parseCidr } from '../../../lib/core/ip.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { holdFor } from '../../support/wait.ts';
+import { HostFixture, hasErrorCode, run } from './rig.ts';
 
 const PLAIN = { multicastRoute: true };
 

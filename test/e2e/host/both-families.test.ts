@@ -7,12 +7,12 @@
  * @tools dig
  */
 import assert from 'node:assert/strict';
-import { e2e, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 const RANGE = ['--ipalloc-range', '10.32.0.0/12', '--resolv-conf='];
 const ARGS = [...RANGE, '--ipalloc-range6', 'fd00:1:2::/96'];

@@ -9,8 +9,8 @@ import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { requireUserModeLinux } from '../../support/lab/user-mode-linux.js';
-import { requireTool } from '../../support/requirements.js';
+import { requireUserModeLinux } from '../../support/lab/user-mode-linux.ts';
+import { requireTool } from '../../support/requirements.ts';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const TIMEOUT_MS = 120_000;

@@ -7,20 +7,20 @@
 import assert from 'node:assert/strict';
 import { type ChildProcess, spawn } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { readBridgeMac } from '../../../host/bridge/bridge.js';
-import { createHostDeps } from '../../../host/linux/host-deps.js';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { Tap } from '../../../lib/sys/ethernet/tap.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
-import { testEnv } from '../../support/env.js';
-import { memoryHostStore } from '../../support/fakes/host-store.js';
-import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
-import { waitFor } from '../../support/wait.js';
-import { HostFixture, hasErrorCode, PEER_MAC, run } from './rig.js';
+import { readBridgeMac } from '../../../host/bridge/bridge.ts';
+import { createHostDeps } from '../../../host/linux/host-deps.ts';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { Tap } from '../../../lib/sys/ethernet/tap.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { testEnv } from '../../support/env.ts';
+import { memoryHostStore } from '../../support/fakes/host-store.ts';
+import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
+import { HostFixture, hasErrorCode, PEER_MAC, run } from './rig.ts';
 
 const PLAIN = { multicastRoute: true };
 

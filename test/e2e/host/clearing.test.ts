@@ -4,15 +4,15 @@
  * `--thorough`, only a sample of an operation's calls fails.
  */
 import type { TestContext } from 'node:test';
-import { FailingRouter, IDLE, type Step } from '../../support/clearing.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { addressOf, CniRuntime } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import { NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { LAN, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { PolicyRouters } from '../../support/policies/kernel/routers.js';
-import { runOk } from '../../support/shell.js';
+import { FailingRouter, IDLE, type Step } from '../../support/clearing.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { addressOf, CniRuntime } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { LAN, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { PolicyRouters } from '../../support/policies/kernel/routers.ts';
+import { runOk } from '../../support/shell.ts';
 
 const weave = (host: Host, command: string): Step => ({
   title: `weave ${command}`,

@@ -3,11 +3,11 @@
  *
  * @tools busybox dnsmasq docker git iptables socat tailscale ufw wireguard
  */
-import { e2e } from '../../support/e2e.js';
-import { bootCrowd } from '../../support/lab/crowded-host.js';
-import { NEIGHBOUR_PROGRAMS } from '../../support/lab/neighbours.js';
-import { requirePreviousRelease } from '../../support/lab/previous-release.js';
-import { takeTour } from './crowded-tour.js';
+import { e2e } from '../../support/e2e.ts';
+import { bootCrowd } from '../../support/lab/crowded-host.ts';
+import { NEIGHBOUR_PROGRAMS } from '../../support/lab/neighbours.ts';
+import { requirePreviousRelease } from '../../support/lab/previous-release.ts';
+import { takeTour } from './crowded-tour.ts';
 
 e2e('Weave Net and later neighbours work together', NEIGHBOUR_PROGRAMS, async (lab, t) => {
   const crowd = await bootCrowd(lab, t);

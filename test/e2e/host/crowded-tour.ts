@@ -5,28 +5,28 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { findTokens, NPM_STOP } from '../../support/lab/clones.js';
+import { findTokens, NPM_STOP } from '../../support/lab/clones.ts';
 import {
   createProject,
   move,
   printLogs,
   problemsOn,
   removeContainers,
-} from '../../support/lab/compose-hosts.js';
+} from '../../support/lab/compose-hosts.ts';
 import {
   CLIENT_ADDRESS,
   type Crowd,
   type CrowdedHost,
   HOME_PORT,
-} from '../../support/lab/crowded-host.js';
+} from '../../support/lab/crowded-host.ts';
 import {
   formatProbe,
   type Neighbour,
   type NeighbourProbe,
   probeFilter,
-} from '../../support/lab/neighbours.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/neighbours.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SETTLE_MS = 15_000;
 

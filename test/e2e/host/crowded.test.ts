@@ -4,10 +4,10 @@
  * @suite ci
  * @tools busybox dnsmasq docker iptables socat tailscale ufw wireguard
  */
-import { e2e } from '../../support/e2e.js';
-import { bootCrowd } from '../../support/lab/crowded-host.js';
-import { NEIGHBOUR_PROGRAMS } from '../../support/lab/neighbours.js';
-import { takeTour } from './crowded-tour.js';
+import { e2e } from '../../support/e2e.ts';
+import { bootCrowd } from '../../support/lab/crowded-host.ts';
+import { NEIGHBOUR_PROGRAMS } from '../../support/lab/neighbours.ts';
+import { takeTour } from './crowded-tour.ts';
 
 e2e('Weave Net and earlier neighbours work together', NEIGHBOUR_PROGRAMS, async (lab, t) => {
   const crowd = await bootCrowd(lab, t);

@@ -11,10 +11,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { provideTree, treeScript } from '../../support/lab/machine.js';
-import { requireRealRoot, requireTool } from '../../support/requirements.js';
-import { run } from '../../support/shell.js';
-import { TOOL_CACHE } from '../../support/tool-cache.js';
+import { provideTree, treeScript } from '../../support/lab/machine.ts';
+import { requireRealRoot, requireTool } from '../../support/requirements.ts';
+import { run } from '../../support/shell.ts';
+import { TOOL_CACHE } from '../../support/tool-cache.ts';
 
 const KERNEL = `${TOOL_CACHE}/debian-kernel`;
 const TEST_FILE = fileURLToPath(new URL('offload-guard.test.js', import.meta.url));

@@ -9,14 +9,14 @@ import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { e2e } from '../../support/e2e.js';
-import { DockerHost } from '../../support/lab/docker.js';
-import type { Host } from '../../support/lab/host.js';
-import { getAddressOwners } from '../../support/lab/ipam.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { run } from '../../support/shell.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { DockerHost } from '../../support/lab/docker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { getAddressOwners } from '../../support/lab/ipam.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { run } from '../../support/shell.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const RANGE = ['--ipalloc-range', '10.36.0.0/16', '--resolv-conf='];
 /** A stopped container's address is released after 30 s. */

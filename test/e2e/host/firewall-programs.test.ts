@@ -12,9 +12,9 @@ import { cpSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { waitFor } from '../../support/wait.js';
-import { HostFixture } from './rig.js';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
+import { HostFixture } from './rig.ts';
 
 const HOST_ADDRESS = '10.2.1.100';
 const START_MS = 20_000;

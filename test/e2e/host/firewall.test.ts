@@ -11,12 +11,12 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parseIp } from '../../../lib/core/ip.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { memoryHostStore } from '../../support/fakes/host-store.js';
-import { problemLines } from '../../support/problems.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { memoryHostStore } from '../../support/fakes/host-store.ts';
+import { problemLines } from '../../support/problems.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
 import {
   EtherType,
   echo,
@@ -26,10 +26,10 @@ import {
   ipv6,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { listTunnelCommands, listWgQuickCommands } from '../../support/vpn-rules.js';
-import { waitFor } from '../../support/wait.js';
-import { HostFixture, PEER_MAC, run } from './rig.js';
+} from '../../support/traffic/frames.ts';
+import { listTunnelCommands, listWgQuickCommands } from '../../support/vpn-rules.ts';
+import { waitFor } from '../../support/wait.ts';
+import { HostFixture, PEER_MAC, run } from './rig.ts';
 
 const EXPOSED = '10.2.1.100/24';
 

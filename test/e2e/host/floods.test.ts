@@ -19,28 +19,28 @@ import { Socket } from 'node:net';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { decode, encode, RECURSION_DESIRED } from 'dns-packet';
-import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { openInetSocket } from '../../../lib/sys/inet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { DhcpMessageType, parseDhcp } from '../../../workloads/vms/dhcp-message.js';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { Workload } from '../../support/lab/workload.js';
-import { runSync } from '../../support/shell.js';
-import { dhcpRequest } from '../../support/traffic/dhcp.js';
+import { type DnsTransport, queryUpstream } from '../../../dns/io/query-upstream.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { openInetSocket } from '../../../lib/sys/inet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { DhcpMessageType, parseDhcp } from '../../../workloads/vms/dhcp-message.ts';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { runSync } from '../../support/shell.ts';
+import { dhcpRequest } from '../../support/traffic/dhcp.ts';
 import {
   assertWithstandsFlood,
   buildPointerQuery,
   type Flood,
   pipelineDnsQuery,
-} from '../../support/traffic/floods.js';
+} from '../../support/traffic/floods.ts';
 import {
   arp,
   BROADCAST,
@@ -52,8 +52,8 @@ import {
   macBytes,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { FINE_INTERVAL_MS, holdFor, underLoad, waitFor } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import { FINE_INTERVAL_MS, holdFor, underLoad, waitFor } from '../../support/wait.ts';
 
 const GATEWAY = '10.36.0.1';
 /** The underlay addresses of h1, of h2, and of an outsider that shares h2's interface. */

@@ -6,10 +6,10 @@
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
-import { e2e, waitFullMesh } from '../../support/e2e.js';
-import { type Host, WEAVE } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, waitFullMesh } from '../../support/e2e.ts';
+import { type Host, WEAVE } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const EXTERNAL_ADDRESS = '198.51.100.250';
 const RANGE = ['--ipalloc-range', '10.36.0.0/24'];

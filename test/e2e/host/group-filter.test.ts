@@ -6,11 +6,11 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { Tap } from '../../../lib/sys/ethernet/tap.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
-import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
+import { Tap } from '../../../lib/sys/ethernet/tap.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { PodAgent } from '../../support/policies/kernel/agent.ts';
+import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
 import {
   EtherType,
   ethernet,
@@ -23,9 +23,9 @@ import {
   mldQuery,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { holdFor, waitFor } from '../../support/wait.js';
-import { HostFixture, run } from './rig.js';
+} from '../../support/traffic/frames.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
+import { HostFixture, run } from './rig.ts';
 
 const LIMIT_MS = 5000;
 const OTHER_HOST = '02:00:00:00:00:09';

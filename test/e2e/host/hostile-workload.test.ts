@@ -11,29 +11,29 @@
  */
 import assert from 'node:assert/strict';
 import { closeSync, readFileSync, truncateSync, writeSync } from 'node:fs';
-import { parseIp } from '../../../lib/core/ip.js';
-import { checkSyscall, libc } from '../../../lib/sys/libc.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../../../lib/sys/native-memory.js';
-import { listAttachedPrograms } from '../../../lib/sys/netlink/traffic-control.js';
-import { withNetns } from '../../../lib/sys/netns.js';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { checkSyscall, libc } from '../../../lib/sys/libc.ts';
+import { NativeMemory, SOCKADDR_BYTES } from '../../../lib/sys/native-memory.ts';
+import { listAttachedPrograms } from '../../../lib/sys/netlink/traffic-control.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import {
   AF_INET6,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   setSocketBufferSizes,
-} from '../../../lib/sys/socket-options.js';
-import { e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
-import { CniRuntime } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { NEAR_SUBNETS } from '../../support/lab/underlay.js';
-import { Workload } from '../../support/lab/workload.js';
-import { requireBpf } from '../../support/requirements.js';
-import { runSync } from '../../support/shell.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { EtherType, ethernet, linkLocal, marked } from '../../support/traffic/frames.js';
+} from '../../../lib/sys/socket-options.ts';
+import { e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { CniRuntime } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { NEAR_SUBNETS } from '../../support/lab/underlay.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { requireBpf } from '../../support/requirements.ts';
+import { runSync } from '../../support/shell.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { EtherType, ethernet, linkLocal, marked } from '../../support/traffic/frames.ts';
 import {
   type Attempt,
   buildFrames,
@@ -45,11 +45,11 @@ import {
   type Station,
   sourceAddressOf,
   type Target,
-} from '../../support/traffic/hostile-frames.js';
+} from '../../support/traffic/hostile-frames.ts';
 import {
   buildRewrittenDatagrams,
   listOffloadRequests,
-} from '../../support/traffic/offload-requests.js';
+} from '../../support/traffic/offload-requests.ts';
 import {
   collectMarks,
   ETH_P_ALL,
@@ -58,8 +58,8 @@ import {
   readMarks,
   SETTLE_MS,
   sendOffloaded,
-} from '../../support/traffic/packet-sockets.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/traffic/packet-sockets.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 const LIMIT_MS = 10_000;

@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { parseCidr } from '../../../lib/core/ip.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { EtherType, ethernet, icmpError, ipv6, Protocol } from '../../support/traffic/frames.js';
-import { waitFor } from '../../support/wait.js';
-import { HostFixture, run } from './rig.js';
+import { parseCidr } from '../../../lib/core/ip.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { EtherType, ethernet, icmpError, ipv6, Protocol } from '../../support/traffic/frames.ts';
+import { waitFor } from '../../support/wait.ts';
+import { HostFixture, run } from './rig.ts';
 
 const PLAIN = { multicastRoute: true };
 const RANGE = parseCidr('fd00:1:2::/96');

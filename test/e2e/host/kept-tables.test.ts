@@ -4,18 +4,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NftRuleObserver } from '../../../host/firewall/nft-rule-enforcer.js';
+import type { NftRuleObserver } from '../../../host/firewall/nft-rule-enforcer.ts';
 import {
   type ManagedNftTables,
   NftTableManager,
-} from '../../../host/firewall/nft-table-manager.js';
-import { createHostDeps } from '../../../host/linux/host-deps.js';
-import { systemClock } from '../../../lib/core/clock.js';
-import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
-import { testEnv } from '../../support/env.js';
-import { Lab } from '../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.js';
+} from '../../../host/firewall/nft-table-manager.ts';
+import { createHostDeps } from '../../../host/linux/host-deps.ts';
+import { systemClock } from '../../../lib/core/clock.ts';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { testEnv } from '../../support/env.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { FINE_INTERVAL_MS, waitFor } from '../../support/wait.ts';
 
 /** Shorter than the 30 s periodic check, so that only event-driven repairs can pass. */
 const LIMIT_MS = 5000;

@@ -11,10 +11,10 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { promisify } from 'node:util';
-import { PASSWORD } from '../../support/e2e.js';
-import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { PASSWORD } from '../../support/e2e.ts';
+import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const REPAIR_MS = 8_000;
 const CLEAN_UP = join(projectRoot, 'dist/router/clean-up-main.js');

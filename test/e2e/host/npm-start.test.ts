@@ -2,10 +2,10 @@
  * `npm start` and `npm stop` without a terminal, on hosts with their own network and files.
  */
 import assert from 'node:assert/strict';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { e2e } from '../../support/e2e.js';
-import { run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { e2e } from '../../support/e2e.ts';
+import { run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const UNSHARE = 'unshare --net --pid --mount --uts --fork --kill-child --mount-proc';
 

@@ -6,20 +6,20 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BpfOffloadGuard } from '../../../host/linux/offload-guard.js';
-import { setSocketBufferSizes } from '../../../lib/sys/socket-options.js';
-import { testEnv } from '../../support/env.js';
-import { Lab } from '../../support/lab/lab.js';
-import { requireBpf } from '../../support/requirements.js';
-import { runSync } from '../../support/shell.js';
-import { listOffloadRequests } from '../../support/traffic/offload-requests.js';
+import { BpfOffloadGuard } from '../../../host/linux/offload-guard.ts';
+import { setSocketBufferSizes } from '../../../lib/sys/socket-options.ts';
+import { testEnv } from '../../support/env.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { requireBpf } from '../../support/requirements.ts';
+import { runSync } from '../../support/shell.ts';
+import { listOffloadRequests } from '../../support/traffic/offload-requests.ts';
 import {
   collectMarks,
   ETH_P_ALL,
   packetSocket,
   sendOffloaded,
-} from '../../support/traffic/packet-sockets.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/traffic/packet-sockets.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const PORT = { index: 50, name: 'port0' };
 const REQUESTS = listOffloadRequests(

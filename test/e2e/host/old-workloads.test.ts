@@ -13,13 +13,13 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { CniRuntime } from '../../support/lab/cni.js';
-import { DockerHost } from '../../support/lab/docker.js';
-import type { Host, RouterOptions } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { CniRuntime } from '../../support/lab/cni.ts';
+import { DockerHost } from '../../support/lab/docker.ts';
+import type { Host, RouterOptions } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RANGE = '10.36.0.0/16';
 /** Number of addresses already allocated in the network that h1 joins, which forces renumbering. */

@@ -6,18 +6,18 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Member, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
 import {
   ADMIN_COMMANDS,
   NAMED_HOST_COMMANDS,
   SECOND_HOST_COMMANDS,
   SINGLE_HOST_COMMANDS,
-} from '../../support/repeated-commands.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/repeated-commands.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Returns the state that other hosts would receive again if a command rewrote it. */
 async function readReplicatedState(host: Host): Promise<unknown> {

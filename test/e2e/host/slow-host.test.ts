@@ -8,13 +8,13 @@
 import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { DhcpMessageType } from '../../../workloads/vms/dhcp-message.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { slowDisk } from '../../support/fakes/slow-disk.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { Workload } from '../../support/lab/workload.js';
+import { DhcpMessageType } from '../../../workloads/vms/dhcp-message.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { slowDisk } from '../../support/fakes/slow-disk.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { Workload } from '../../support/lab/workload.ts';
 
 const ARGS = ['--ipalloc-range=10.36.0.0/24', '--no-expose=false'];
 

@@ -13,12 +13,12 @@ import {
   REACHABILITY,
   type SourceZone,
   type ZoneFeature,
-} from '../../../host/firewall/zones.js';
-import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.js';
-import type { Family } from '../../../lib/core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
+} from '../../../host/firewall/zones.ts';
+import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.ts';
+import type { Family } from '../../../lib/core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   type Addresses,
   createZoneNetwork,
@@ -30,14 +30,14 @@ import {
   ROUTED_LAN,
   SERVICE_PORT,
   type ZoneNetwork,
-} from '../../support/lab/zone-network.js';
-import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
+} from '../../support/lab/zone-network.ts';
+import { SETTLE_MS } from '../../support/traffic/packet-sockets.ts';
 import {
   ProbeNetwork,
   type ProbePacket,
   type SentProbe,
-} from '../../support/traffic/probe-network.js';
-import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/traffic/probe-network.ts';
+import { FINE_INTERVAL_MS, holdFor, waitFor } from '../../support/wait.ts';
 
 /** The table's features, and the routes that bring a zone into existence. */
 type Feature = ZoneFeature | 'offered-lan' | 'remote-lan' | 'routed-lan';

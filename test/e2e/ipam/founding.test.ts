@@ -3,8 +3,8 @@
  * separately. `IPAM_STARTS` sets how many times the first test is repeated.
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   allocate,
   allocateFromStart,
@@ -13,10 +13,10 @@ import {
   getRangeShares,
   ipamSummary,
   keepAllocating,
-} from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const STARTS = Number(process.env['IPAM_STARTS'] ?? 1);
 const EACH = 100;

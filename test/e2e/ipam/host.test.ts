@@ -13,14 +13,14 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { createServer, type ServerResponse } from 'node:http';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { listStateFiles } from '../../../lib/api/io/state-files.js';
-import { e2e, startMesh } from '../../support/e2e.js';
-import { type Host, WEAVE } from '../../support/lab/host.js';
-import { allocate, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.ts';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import { type Host, WEAVE } from '../../support/lab/host.ts';
+import { allocate, getAddressOwners, ipamSummary } from '../../support/lab/ipam.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16', '--ipalloc-default-subnet', '10.36.0.0/24'];
 

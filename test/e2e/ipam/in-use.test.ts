@@ -5,13 +5,13 @@
  *   w1 ── [h1] ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { e2e, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { findings, getAddressOwners, ipamSummary } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { findings, getAddressOwners, ipamSummary } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 const FIXED = '10.99.0.7/24';

@@ -9,8 +9,8 @@
 import assert from 'node:assert/strict';
 import { readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   allocate,
   assertDistinct,
@@ -19,10 +19,10 @@ import {
   getRangeShares,
   ipamSummary,
   startAllocation,
-} from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RANGE = ['--ipalloc-range', '10.36.0.0/16'];
 const init = (text: string): { args: string[] } => ({ args: [...RANGE, '--ipalloc-init', text] });

@@ -6,13 +6,13 @@
  *   [h3: blue]    ──┘   joins later; blue and web have the same address until then
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { findings } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { findings } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/16'];
 const OPTIONS = { password: PASSWORD, args: ARGS, env: {} };

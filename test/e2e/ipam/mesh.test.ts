@@ -6,9 +6,9 @@
  *   [h3] ──┘
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   allocate,
   allocateMany,
@@ -17,10 +17,10 @@ import {
   getAddressOwners,
   getRangeShares,
   ipamSummary,
-} from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { nftMatch } from '../../support/lab/underlay.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { nftMatch } from '../../support/lab/underlay.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RANGE_ADDRESSES = 4096;
 /**

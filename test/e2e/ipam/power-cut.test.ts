@@ -7,10 +7,10 @@
  *   [h7] ──┘   does not come back
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { allocateMany, assertDistinct } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { allocateMany, assertDistinct } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=7', '--no-dns'];
 const OPTIONS = { password: PASSWORD, args: ARGS };

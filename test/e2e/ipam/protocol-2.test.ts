@@ -1,9 +1,9 @@
 /** Tests that routers which are limited to protocol 2 share an encrypted network's range. */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { allocateMany, assertDistinct } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { allocateMany, assertDistinct } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24'];
 const LIMITED = [...ARGS, '--max-protocol-version', '2'];

@@ -10,9 +10,9 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import { fasterClock, TOGGLE_CLOCK_SIGNAL } from '../../support/fakes/fast-clock.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import { fasterClock, TOGGLE_CLOCK_SIGNAL } from '../../support/fakes/fast-clock.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   allocate,
   allocateMany,
@@ -22,11 +22,11 @@ import {
   getRangeShares,
   ipamSummary,
   startAllocation,
-} from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { establishedCount } from '../../support/many-hosts.js';
-import { generousTimeoutMs, holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { establishedCount } from '../../support/many-hosts.ts';
+import { generousTimeoutMs, holdFor, waitFor } from '../../support/wait.ts';
 
 const RATE = 10;
 const MINUTE_MS = 60_000 / RATE;

@@ -8,13 +8,13 @@
  *   [h3] ──┘
  */
 import assert from 'node:assert/strict';
-import { STALL_THRESHOLD_MS } from '../../../ipam/io/stall-detection.js';
-import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { allocate, allocateMany, assertDistinct, keepAllocating } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { nftMatch } from '../../support/lab/underlay.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { STALL_THRESHOLD_MS } from '../../../ipam/io/stall-detection.ts';
+import { e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { allocate, allocateMany, assertDistinct, keepAllocating } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { nftMatch } from '../../support/lab/underlay.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3', '--no-dns'];
 const given = Number(process.env['IPAM_STALL_SECONDS'] ?? 0) * 1000;

@@ -7,14 +7,14 @@
  *               [h3 node-c] ──┘
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../../support/durations.js';
-import { e2e } from '../../support/e2e.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode, logOf } from '../../support/lab/kube-node.js';
-import type { BackgroundProcess } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { reportDuration } from '../../support/durations.ts';
+import { e2e } from '../../support/e2e.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode, logOf } from '../../support/lab/kube-node.ts';
+import type { BackgroundProcess } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 90_000;
 const LEFT = 'reclaimed the addresses of a deleted node';

@@ -5,13 +5,13 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { buildImageTree } from '../../support/lab/image-tree.js';
-import { logOf } from '../../support/lab/kube-node.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { buildImageTree } from '../../support/lab/image-tree.ts';
+import { logOf } from '../../support/lab/kube-node.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 90_000;
 

@@ -8,20 +8,20 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
-import { SigningKey } from '../../../lib/core/crypto/host-key.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import {
   formatNetworkPassword,
   parseNetworkPassword,
-} from '../../../lib/core/crypto/network-password.js';
-import { e2e } from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import { KubernetesApi, type StoredObject } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode, logOf } from '../../support/lab/kube-node.js';
-import type { BackgroundProcess, Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../../lib/core/crypto/network-password.ts';
+import { e2e } from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import { KubernetesApi, type StoredObject } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode, logOf } from '../../support/lab/kube-node.ts';
+import type { BackgroundProcess, Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 90_000;
 const PASSWORD_SECRET = 'kube-system/weave-password/password';

@@ -13,18 +13,18 @@
 import assert from 'node:assert/strict';
 import { existsSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildBridgeTable } from '../../../host/firewall/bridge-rules.js';
-import { buildHostTable } from '../../../host/firewall/host-ruleset.js';
-import { renderTablesScript } from '../../../host/firewall/nft-table-spec.js';
+import { buildBridgeTable } from '../../../host/firewall/bridge-rules.ts';
+import { buildHostTable } from '../../../host/firewall/host-ruleset.ts';
+import { renderTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import {
   DOCKER_BRIDGES,
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
-} from '../../../host/firewall/ruleset-input.js';
-import type { HostNetworkContext } from '../../../host/linux/host-deps.js';
-import { monitorOf, type NetnsHandle } from '../../../host/linux/netns-manager.js';
-import { createSysctlFiles } from '../../../host/linux/sysctl-files.js';
-import { NodeRouteManager, type NodeRoutingPlan } from '../../../host/routes/node-route-manager.js';
+} from '../../../host/firewall/ruleset-input.ts';
+import type { HostNetworkContext } from '../../../host/linux/host-deps.ts';
+import { monitorOf, type NetnsHandle } from '../../../host/linux/netns-manager.ts';
+import { createSysctlFiles } from '../../../host/linux/sysctl-files.ts';
+import { NodeRouteManager, type NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -34,22 +34,22 @@ import {
   parseCidr,
   parseIp,
   toHostCidr,
-} from '../../../lib/core/ip.js';
-import { addLan, NETWORKS } from '../../support/cluster/networks.js';
-import { queryWebServer, serveCommand, WEB_PORT } from '../../support/cluster/web.js';
-import { fake } from '../../support/context.js';
-import { e2e } from '../../support/e2e.js';
-import { testEnv } from '../../support/env.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { captureReadable, MARKER } from '../../support/underlay-capture.js';
+} from '../../../lib/core/ip.ts';
+import { addLan, NETWORKS } from '../../support/cluster/networks.ts';
+import { queryWebServer, serveCommand, WEB_PORT } from '../../support/cluster/web.ts';
+import { fake } from '../../support/context.ts';
+import { e2e } from '../../support/e2e.ts';
+import { testEnv } from '../../support/env.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { captureReadable, MARKER } from '../../support/underlay-capture.ts';
 import {
   listTailscaleCommands,
   listTunnelCommands,
   listWgQuickCommands,
   TAILSCALE_DOWN,
   WG_QUICK_DOWN,
-} from '../../support/vpn-rules.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/vpn-rules.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const NUMBERS = [1, 2, 3];

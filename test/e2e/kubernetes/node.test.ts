@@ -8,21 +8,21 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { ipamSummary } from '../../support/lab/ipam.js';
+import { e2e } from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { ipamSummary } from '../../support/lab/ipam.ts';
 import {
   followAdviceToStartOver,
   KUBE_PASSWORD,
   KubeNode,
   logOf,
-} from '../../support/lab/kube-node.js';
-import type { BackgroundProcess } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/lab/kube-node.ts';
+import type { BackgroundProcess } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const REFUSES_LEGACY = /min-protocol-version\W+3/;

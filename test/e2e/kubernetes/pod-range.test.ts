@@ -7,13 +7,13 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode, logOf } from '../../support/lab/kube-node.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { legacyDatabase } from '../../support/original-database.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode, logOf } from '../../support/lab/kube-node.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { legacyDatabase } from '../../support/original-database.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const K3S = { IPALLOC_RANGE: '', KUBERNETES_SERVICE_HOST: '10.43.0.1' };

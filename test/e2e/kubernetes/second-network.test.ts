@@ -9,16 +9,16 @@ import { join } from 'node:path';
 import {
   type PodInterface,
   parsePodInterfaces,
-} from '../../../features/kubernetes/client/second-network-annotation.js';
-import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.js';
-import { e2e } from '../../support/e2e.js';
-import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode } from '../../support/lab/kube-node.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../../features/kubernetes/client/second-network-annotation.ts';
+import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.ts';
+import { e2e } from '../../support/e2e.ts';
+import { ContainerRuntime } from '../../support/fakes/container-runtime.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode } from '../../support/lab/kube-node.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const ENVIRONMENT = { SECOND_NETWORK: '1', IPALLOC_RANGE: '', EXPECT_NPC: '1' };

@@ -9,13 +9,13 @@
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, readdirSync, symlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import { CniChain, DEBIAN_PLUGINS } from '../../support/lab/cni.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode } from '../../support/lab/kube-node.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import { CniChain, DEBIAN_PLUGINS } from '../../support/lab/cni.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode } from '../../support/lab/kube-node.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const PORTMAP = { type: 'portmap', capabilities: { portMappings: true }, snat: true };

@@ -7,22 +7,22 @@
  * @tools dhcp-clients dnsmasq socat
  */
 import assert from 'node:assert/strict';
-import { parseIp } from '../../../lib/core/ip.js';
+import { parseIp } from '../../../lib/core/ip.ts';
 import {
   buildDhcpReply,
   buildDhcpServerProbe,
   DHCP_PROBE_MAC,
   parseDhcp,
-} from '../../../workloads/vms/dhcp-message.js';
-import { reportDuration } from '../../support/durations.js';
-import { e2e, startMesh } from '../../support/e2e.js';
-import { DHCP_CLIENTS } from '../../support/lab/dhcp-clients.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { Workload } from '../../support/lab/workload.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+} from '../../../workloads/vms/dhcp-message.ts';
+import { reportDuration } from '../../support/durations.ts';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import { DHCP_CLIENTS } from '../../support/lab/dhcp-clients.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { underLoad, waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
 

@@ -8,16 +8,16 @@
  * @tools dhcp-clients socat
  */
 import assert from 'node:assert/strict';
-import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/port-security-rules.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { Workload } from '../../support/lab/workload.js';
-import { BROADCAST, ethernet } from '../../support/traffic/frames.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../../host/firewall/port-security-rules.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { BROADCAST, ethernet } from '../../support/traffic/frames.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=2'];
 

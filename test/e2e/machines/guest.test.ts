@@ -8,16 +8,16 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e, startMesh } from '../../support/e2e.js';
-import { dhcpClient } from '../../support/lab/dhcp-clients.js';
-import type { Host } from '../../support/lab/host.js';
-import { allocateMany, findings } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { bootCommand } from '../../support/lab/user-mode-linux.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import { dhcpClient } from '../../support/lab/dhcp-clients.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { allocateMany, findings } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { bootCommand } from '../../support/lab/user-mode-linux.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const MAC = '52:54:00:00:00:01';
 /** More addresses than the guest's host initially owns, so that it exhausts its own range. */

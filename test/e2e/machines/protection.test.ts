@@ -10,17 +10,17 @@
 import assert from 'node:assert/strict';
 import { truncateSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Problem } from '../../../lib/core/problem.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.js';
-import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { Workload } from '../../support/lab/workload.js';
-import { type DhcpRequestFields, dhcpRequest } from '../../support/traffic/dhcp.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { DhcpMessageType as Type } from '../../../workloads/vms/dhcp-message.ts';
+import { e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { type DhcpRequestFields, dhcpRequest } from '../../support/traffic/dhcp.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
 

@@ -6,7 +6,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { reportDuration } from '../../support/durations.js';
+import { reportDuration } from '../../support/durations.ts';
 import {
   attachWorkloadPerHost,
   e2e,
@@ -14,18 +14,18 @@ import {
   PASSWORD,
   startMesh,
   waitFullMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
 import {
   addAddresses,
   defaultUnderlay,
   FAR,
   nftMatch,
   underlayAddresses,
-} from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 5_000;
 

@@ -8,11 +8,11 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, steppableClock } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.ts';
+import { type Host, steppableClock } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 15_000;
 

@@ -8,13 +8,13 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync } from 'node:fs';
 import { basename } from 'node:path';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
-import { assertDistinct, findings } from '../../support/lab/ipam.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.ts';
+import { assertDistinct, findings } from '../../support/lab/ipam.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 20_000;
 const ARGS = ['--ipalloc-range', '10.36.0.0/20'];

@@ -7,12 +7,12 @@
  */
 import assert from 'node:assert/strict';
 import { readdirSync, rmSync } from 'node:fs';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { allocate } from '../../support/lab/ipam.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
-import { foundNetwork, issueToken, waitConnections, withPasswordFile } from './join-rig.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { allocate } from '../../support/lab/ipam.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
+import { foundNetwork, issueToken, waitConnections, withPasswordFile } from './join-rig.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/20', '--ipalloc-init', 'consensus=3'];
 

@@ -7,17 +7,17 @@
 import assert from 'node:assert/strict';
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { listStateFiles } from '../../../lib/api/io/state-files.js';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { e2e } from '../../support/e2e.js';
-import { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { waitFor } from '../../support/wait.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.ts';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { e2e } from '../../support/e2e.ts';
+import { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { addAddresses, underlayAddresses } from '../../support/lab/underlay.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const WORKERS = searchSize(3, 60);
 const DEADLINE_MS = 25_000;

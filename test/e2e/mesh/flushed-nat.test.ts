@@ -5,11 +5,11 @@
  * @suite release
  * @tools conntrack dig
  */
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { Internet } from '../../support/lab/sites.js';
-import { Workload } from '../../support/lab/workload.js';
-import { PingStream } from '../../support/traffic/ping-stream.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { Internet } from '../../support/lab/sites.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { PingStream } from '../../support/traffic/ping-stream.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Shorter than the 60 s after which a session without messages ends anyway. */
 const DEADLINE_MS = 25_000;

@@ -4,10 +4,10 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
-import { bootClones, findTokens, NPM_START, roleOf } from '../../support/lab/clones.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { bootClones, findTokens, NPM_START, roleOf } from '../../support/lab/clones.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 20_000;
 

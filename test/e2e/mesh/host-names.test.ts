@@ -10,22 +10,22 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
-import { parseAddressRecord } from '../../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.js';
-import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { encodeDnsNameEntries } from '../../../dns/name-replicator.ts';
+import { parseAddressRecord } from '../../../dns/record-data.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   signRecord,
-} from '../../../mesh/records/signed-record.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { Attacker } from '../../support/lab/attacker.js';
-import type { Host } from '../../support/lab/host.js';
-import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { holdFor, underLoad, waitFor } from '../../support/wait.js';
+} from '../../../mesh/records/signed-record.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { Attacker } from '../../support/lab/attacker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { holdFor, underLoad, waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 15_000;
 const FORGED_ADDRESS = '10.32.9.9';

@@ -10,18 +10,18 @@
 import assert from 'node:assert/strict';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { run } from '../../support/shell.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { addAddresses, underlayAddresses } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { run } from '../../support/shell.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const AGENT = join(
   dirname(fileURLToPath(import.meta.url)),
-  '../../support/traffic/hostile-agent.js',
+  '../../support/traffic/hostile-agent.ts',
 );
 const ATTACK_MS = searchSize(2_000, 6_000);
 /**

@@ -11,14 +11,14 @@
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { type Host, WEAVER } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
-import { agentIn, Workload } from '../../support/lab/workload.js';
-import { runSync } from '../../support/shell.js';
-import { underLoad, waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { type Host, WEAVER } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { addAddresses, underlayAddresses } from '../../support/lab/underlay.ts';
+import { agentIn, Workload } from '../../support/lab/workload.ts';
+import { runSync } from '../../support/shell.ts';
+import { underLoad, waitFor } from '../../support/wait.ts';
 
 const GARBAGE_COUNT = 4_000;
 /** Maximum growth of the router's resident memory during the flood. */

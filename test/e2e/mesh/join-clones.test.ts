@@ -8,11 +8,11 @@
 import assert from 'node:assert/strict';
 import { cpSync, existsSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 import {
   DEADLINE_MS,
   foundNetwork,
@@ -25,7 +25,7 @@ import {
   waitConnections,
   waitStatus,
   withPasswordFile,
-} from './join-rig.js';
+} from './join-rig.ts';
 
 /** Copies a host's state and password file, as cloning its disk would. */
 async function cloneDisk(from: Host, to: Host): Promise<void> {

@@ -8,16 +8,16 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { problemsOf } from '../../../lib/health/problem-list.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { e2e } from '../../support/e2e.js';
-import { hostsBehindNat } from '../../support/lab/homes.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { problemsOf } from '../../../lib/health/problem-list.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { e2e } from '../../support/e2e.ts';
+import { hostsBehindNat } from '../../support/lab/homes.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 import {
   DEADLINE_MS,
   isAdmin,
@@ -25,7 +25,7 @@ import {
   passwordOf,
   waitConnections,
   withPasswordFile,
-} from './join-rig.js';
+} from './join-rig.ts';
 
 function createHosts(lab: Lab) {
   const {

@@ -2,12 +2,12 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 export const DEADLINE_MS = 25_000;
 export const RANGE = ['--ipalloc-range', '10.50.0.0/16'];

@@ -8,11 +8,11 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { listStateFiles } from '../../../lib/api/io/state-files.js';
-import { e2e } from '../../support/e2e.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.ts';
+import { e2e } from '../../support/e2e.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 import {
   DEADLINE_MS,
   foundNetwork,
@@ -28,7 +28,7 @@ import {
   waitConnections,
   waitStatus,
   withPasswordFile,
-} from './join-rig.js';
+} from './join-rig.ts';
 
 e2e(
   'a worker uses encryption without storing the password, and can be promoted to admin without a restart',

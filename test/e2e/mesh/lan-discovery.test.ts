@@ -5,10 +5,10 @@
  *   h1 ── switch ── h2, h3, h4 (another password)
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const MULTICAST = ['--discovery', 'multicast'];

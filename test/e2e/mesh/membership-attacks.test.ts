@@ -12,15 +12,15 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { encodeDnsNameEntries } from '../../../dns/name-replicator.js';
-import { ByteWriter, encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.js';
-import { SigningKey } from '../../../lib/core/crypto/host-key.js';
+import { encodeDnsNameEntries } from '../../../dns/name-replicator.ts';
+import { ByteWriter, encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import {
   generateNetworkPassword,
   parseNetworkPassword,
-} from '../../../lib/core/crypto/network-password.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../lib/sys/random.js';
+} from '../../../lib/core/crypto/network-password.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
 import {
   computeHostKeyId,
   type KeyRevocation,
@@ -29,27 +29,27 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
+} from '../../../mesh/members/trust-record.ts';
 import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   signRecord,
-} from '../../../mesh/records/signed-record.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { e2e, waitFullMesh } from '../../support/e2e.js';
+} from '../../../mesh/records/signed-record.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { e2e, waitFullMesh } from '../../support/e2e.ts';
 import {
   Attacker,
   type ForgedIdentity,
   inventCaKey,
   inventIdentity,
   relabelRecord,
-} from '../../support/lab/attacker.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { RunResult } from '../../support/shell.js';
-import { holdFor, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/lab/attacker.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { RunResult } from '../../support/shell.ts';
+import { holdFor, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const DEADLINE_MS = 5_000;
 /** How long a forged change is given to take effect. An honest one needs less than half of this. */

@@ -1,12 +1,12 @@
 /** Checks spec/protocol.md against a real router, with a client that shares no code with it. */
 import assert from 'node:assert/strict';
 import { fileURLToPath } from 'node:url';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
 
-const CLIENT = fileURLToPath(new URL('../../support/minimal-client.js', import.meta.url));
+const CLIENT = fileURLToPath(new URL('../../support/minimal-client.ts', import.meta.url));
 const PSK = 'A'.repeat(21);
 const PASSWORD = `weave3-${PSK}A${'b'.repeat(42)}`;
 /** A password with the same pre-shared key, but another CA key. */

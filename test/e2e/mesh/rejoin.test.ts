@@ -8,11 +8,11 @@
 import assert from 'node:assert/strict';
 import { rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { listStateFiles } from '../../../lib/api/io/state-files.js';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { listStateFiles } from '../../../lib/api/io/state-files.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 import {
   DEADLINE_MS,
   foundNetwork,
@@ -26,7 +26,7 @@ import {
   waitConnections,
   waitStatus,
   withPasswordFile,
-} from './join-rig.js';
+} from './join-rig.ts';
 
 /** Waits until `weave doctor` fails with the given output. */
 const waitFault = (host: Host, pattern: RegExp): Promise<unknown> =>

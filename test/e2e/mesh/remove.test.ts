@@ -8,18 +8,18 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ByteWriter, toHex } from '../../../lib/core/bytes.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
+import { ByteWriter, toHex } from '../../../lib/core/bytes.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
 import {
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   MAX_RECORD_VERSION,
-} from '../../../mesh/records/signed-record.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../../mesh/records/signed-record.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Time allowed for every host to disconnect from the removed host. */
 const DROP_DEADLINE_MS = 5_000;

@@ -5,12 +5,12 @@
  *   host3 ───┴── carrier-grade NAT ── host2, the home and admin
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
-import { waitNoProblems } from '../../support/lab/compose-hosts.js';
-import { Internet } from '../../support/lab/sites.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { waitNoProblems } from '../../support/lab/compose-hosts.ts';
+import { Internet } from '../../support/lab/sites.ts';
+import { WholeHost } from '../../support/lab/whole-host.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 40_000;
 const OLD_ADDRESS = '198.51.100.1';

@@ -7,14 +7,14 @@
 import assert from 'node:assert/strict';
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Internet, type Site } from '../../support/lab/sites.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
-import { issueToken, passwordFile, withPasswordFile } from './join-rig.js';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Internet, type Site } from '../../support/lab/sites.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
+import { issueToken, passwordFile, withPasswordFile } from './join-rig.ts';
 
 const TOOLS = ['conntrack', 'dig'];
 const DEADLINE_MS = 10_000;

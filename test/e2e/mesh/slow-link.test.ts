@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { hostsOnLossyLink } from '../../support/lab/topologies.js';
-import { addAddresses, underlayAddresses } from '../../support/lab/underlay.js';
-import { holdFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { hostsOnLossyLink } from '../../support/lab/topologies.ts';
+import { addAddresses, underlayAddresses } from '../../support/lab/underlay.ts';
+import { holdFor } from '../../support/wait.ts';
 
 const SLOW = { seed: 1, lossPercent: 0, reorderPercent: 0, delayMs: 900 };
 /** Long enough to cover the first few redials of the second address. */

@@ -13,14 +13,14 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { addAddresses, NEAR_SUBNETS } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { requireBpf } from '../../support/requirements.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { addAddresses, NEAR_SUBNETS } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { requireBpf } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const AS_USER = ['setpriv', '--reuid=65534', '--regid=65534', '--clear-groups'];
 const PORT = 9009;

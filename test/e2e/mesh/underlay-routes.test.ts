@@ -10,11 +10,11 @@ import {
   e2eWithSharedFixture,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { routedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { routedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 /** Longer than the 5 s that peers take to drop a broken connection. */
 const ROUTED_MS = 8_000;

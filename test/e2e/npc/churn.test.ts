@@ -9,10 +9,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PolicyChurnTest } from '../../../bench/npc/churn.js';
-import { Lab } from '../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { SEED_OFFSET } from '../../support/seed.js';
+import { PolicyChurnTest } from '../../../bench/npc/churn.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
 
 test('network policies allow and deny the right connections while they are being changed rapidly', async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;

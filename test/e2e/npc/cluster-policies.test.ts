@@ -9,13 +9,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { Lab } from '../../support/lab/lab.js';
-import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
-import { clusterFor } from '../../support/policies/model/clusters.js';
-import type { ClusterPolicyText, PolicyText } from '../../support/policies/model/specification.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { PolicyBridges } from '../../support/policies/kernel/bridges.ts';
+import { clusterFor } from '../../support/policies/model/clusters.ts';
+import type { ClusterPolicyText, PolicyText } from '../../support/policies/model/specification.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const CLIENT = '10.32.4.1';
 const SERVER = '10.32.4.2';

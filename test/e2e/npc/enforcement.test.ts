@@ -9,12 +9,12 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../features/kubernetes/client/object-fields.js';
-import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.js';
-import { sendToRouter } from '../../../workloads/cni/plugin/send-to-router.js';
-import { e2e } from '../../support/e2e.js';
-import { PolicyRouters } from '../../support/policies/kernel/routers.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../features/kubernetes/client/object-fields.ts';
+import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.ts';
+import { sendToRouter } from '../../../workloads/cni/plugin/send-to-router.ts';
+import { e2e } from '../../support/e2e.ts';
+import { PolicyRouters } from '../../support/policies/kernel/routers.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 60_000;
 const METRICS = "fetch('http://127.0.0.1:6781/metrics').then((r) => r.text()).then(console.log)";

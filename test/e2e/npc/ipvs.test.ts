@@ -10,21 +10,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
 import {
   parsePod,
   parsePolicy,
-} from '../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+} from '../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
 import {
   NFT_FIB_SUPPORT_TEST_SCRIPT,
   renderRuleset,
   renderRulesetChange,
-} from '../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import { Lab } from '../../support/lab/lab.js';
-import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { PolicyBridges } from '../../support/policies/kernel/bridges.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const NODE_IP = '10.32.0.1';
 const PODS = { free: '10.32.1.1', guest: '10.32.1.2', shut: '10.32.1.3', silent: '10.32.1.4' };

@@ -12,13 +12,13 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { e2e, e2eOnBothPaths, e2eWithSharedFixture } from '../../support/e2e.js';
-import { Workload } from '../../support/lab/workload.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
-import { fuzzPolicyBypass } from '../../support/policies/kernel/frame-search.js';
-import { PolicyRouters, type TestPod } from '../../support/policies/kernel/routers.js';
-import { SEED_OFFSET } from '../../support/seed.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { e2e, e2eOnBothPaths, e2eWithSharedFixture } from '../../support/e2e.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { PodAgent } from '../../support/policies/kernel/agent.ts';
+import { fuzzPolicyBypass } from '../../support/policies/kernel/frame-search.ts';
+import { PolicyRouters, type TestPod } from '../../support/policies/kernel/routers.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   advertisement,
   arp,
@@ -30,8 +30,8 @@ import {
   marked,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import { holdFor, secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 /** Time allowed for frames that are still in flight. */

@@ -8,13 +8,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetworkPolicyReport } from '../../../features/kubernetes/network-policy/status-report.js';
-import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.js';
-import { waitFullMesh } from '../../support/e2e.js';
-import type { StoredObject } from '../../support/fakes/kubernetes-api.js';
-import { Lab } from '../../support/lab/lab.js';
-import { PolicyRouters } from '../../support/policies/kernel/routers.js';
-import { requireNetns, requireTun } from '../../support/requirements.js';
+import type { NetworkPolicyReport } from '../../../features/kubernetes/network-policy/status-report.ts';
+import { PolicyEndpoints } from '../../../lib/api/network-policy-endpoints.ts';
+import { waitFullMesh } from '../../support/e2e.ts';
+import type { StoredObject } from '../../support/fakes/kubernetes-api.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { PolicyRouters } from '../../support/policies/kernel/routers.ts';
+import { requireNetns, requireTun } from '../../support/requirements.ts';
 
 const PORT = 7000;
 const app = (name: string) => ({ podSelector: { matchLabels: { app: name } } });

@@ -6,17 +6,17 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { PolicyCompiler } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { Lab } from '../../support/lab/lab.js';
-import { PolicyBridges } from '../../support/policies/kernel/bridges.js';
+import { PolicyCompiler } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { PolicyBridges } from '../../support/policies/kernel/bridges.ts';
 import {
   type Case,
   type NodeOf,
   placements,
   policyCases,
   statesOf,
-} from '../../support/policies/model/clusters.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
+} from '../../support/policies/model/clusters.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
 
 const NODES = ['n1', 'n2'];
 /** Number of updates between comparisons of the kernel's rules with the compiled ruleset. */

@@ -9,24 +9,24 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
 import {
   parsePod,
   parsePolicy,
-} from '../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { renderRuleset } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+} from '../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { renderRuleset } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import {
   type BridgePortRateLimits,
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
   renderPortSecurityRuleset,
-} from '../../../host/firewall/port-security-rules.js';
-import { parseCidr, parseIp } from '../../../lib/core/ip.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { e2e } from '../../support/e2e.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { PodAgent } from '../../support/policies/kernel/agent.js';
+} from '../../../host/firewall/port-security-rules.ts';
+import { parseCidr, parseIp } from '../../../lib/core/ip.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { PodAgent } from '../../support/policies/kernel/agent.ts';
 import {
   advertisement,
   BROADCAST,
@@ -43,8 +43,8 @@ import {
   Protocol,
   ROUTER_ALERT,
   udp,
-} from '../../support/traffic/frames.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const NODE = 'node1';

@@ -10,10 +10,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { fc } from '../../support/fast-check.js';
-import { Lab } from '../../support/lab/lab.js';
-import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/kernel/bridges.js';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { fc } from '../../support/fast-check.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { type ConnectionAttempt, PolicyBridges } from '../../support/policies/kernel/bridges.ts';
 import {
   type AddressPlan,
   arbitraryClusterModel,
@@ -21,11 +21,11 @@ import {
   clusterFor,
   PORTS,
   PROTOCOLS,
-} from '../../support/policies/model/clusters.js';
-import { allowed, type ClusterModel } from '../../support/policies/model/specification.js';
-import { requireNetns, requireTool } from '../../support/requirements.js';
-import { SEED_OFFSET } from '../../support/seed.js';
-import { searchSize } from '../../support/thoroughness.js';
+} from '../../support/policies/model/clusters.ts';
+import { allowed, type ClusterModel } from '../../support/policies/model/specification.ts';
+import { requireNetns, requireTool } from '../../support/requirements.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 
 const PODS = 6;
 const PLACES: AddressPlan = {

@@ -6,14 +6,14 @@
  * @tools aegis
  */
 import assert from 'node:assert/strict';
-import { loadAegisBackend } from '../../../lib/sys/crypto/aegis.js';
-import { hasAesGcmInstructions } from '../../../lib/sys/crypto/cpu-features.js';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { sealedMtu } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { loadAegisBackend } from '../../../lib/sys/crypto/aegis.ts';
+import { hasAesGcmInstructions } from '../../../lib/sys/crypto/cpu-features.ts';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { sealedMtu } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Waits for traffic and path MTU discovery, then returns the cipher that each host reports. */
 async function negotiatedCiphers(hosts: readonly [Host, Host]): Promise<(string | undefined)[]> {

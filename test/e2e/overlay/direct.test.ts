@@ -5,23 +5,23 @@
  * @tools conntrack miniupnpd
  */
 import assert from 'node:assert/strict';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { listAbsentHosts } from '../../../lib/health/host-health.js';
-import { reportDuration } from '../../support/durations.js';
-import { e2e, PASSWORD, startMesh } from '../../support/e2e.js';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { listAbsentHosts } from '../../../lib/health/host-health.ts';
+import { reportDuration } from '../../support/durations.ts';
+import { e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
 import {
   type Home,
   hostsBehindNat,
   mapPorts,
   type NatType,
   restartRouter,
-} from '../../support/lab/homes.js';
-import { type Host, steppableClock } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { Workload } from '../../support/lab/workload.js';
-import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/lab/homes.ts';
+import { type Host, steppableClock } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { changeRule, Member, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { PingStream, pingArguments } from '../../support/traffic/ping-stream.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 interface Fixture {
   readonly open: readonly [Host, Host];

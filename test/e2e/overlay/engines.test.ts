@@ -10,13 +10,13 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { attachWorkloadPerHost, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Lab } from '../../support/lab/lab.js';
-import { hostsOnLossyLink } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { requireNetns, requireTool, requireTun } from '../../support/requirements.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { attachWorkloadPerHost, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { hostsOnLossyLink } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   CIPHERS,
   dataPlaneOf,
@@ -24,10 +24,10 @@ import {
   LOSSY_LINK_RATES,
   transfer,
   transferLimitMs,
-} from '../../support/traffic/transfers.js';
-import type { GroupsResult } from '../../support/traffic/udp-groups.js';
-import { vlanPing } from '../../support/traffic/vlan-ping.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/traffic/transfers.ts';
+import type { GroupsResult } from '../../support/traffic/udp-groups.ts';
+import { vlanPing } from '../../support/traffic/vlan-ping.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const TRANSFER_BYTES = Number(process.env['WEAVE_TRANSFER_BYTES'] ?? searchSize(4, 16) * 1024 ** 2);
 const TRANSFER_LIMIT_MS = transferLimitMs(TRANSFER_BYTES);

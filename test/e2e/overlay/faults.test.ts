@@ -4,11 +4,11 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2          20% packet loss, then a 60 s partition
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2eOnEitherPath, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const PARTITION_MS = 60_000;
 /** Allows for the redial backoff, which grows during the partition. */

@@ -5,11 +5,11 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const PING_BYTES = 1000;
 

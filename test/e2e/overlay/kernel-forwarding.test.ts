@@ -5,15 +5,15 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { COUNTER_POLL_INTERVAL_MS } from '../../../fastdp/kernel/fast-path-liveness-monitor.js';
-import { attachWorkloadPerHost, e2e, startMesh, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { defaultUnderlay } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { PingStream } from '../../support/traffic/ping-stream.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { COUNTER_POLL_INTERVAL_MS } from '../../../fastdp/kernel/fast-path-liveness-monitor.ts';
+import { attachWorkloadPerHost, e2e, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { defaultUnderlay } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { PingStream } from '../../support/traffic/ping-stream.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const NO_FASTDP = { args: ['--no-fastdp'] };
 const ANSWER_LIMIT_MS = 20_000;

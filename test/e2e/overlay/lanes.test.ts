@@ -8,9 +8,9 @@
  * @tools ethtool iperf3
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   countLanes,
   moveWorkload,
@@ -18,10 +18,10 @@ import {
   setFirewall,
   startStreams,
   waitLanes,
-} from '../../support/lab/lanes.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { requireBpf } from '../../support/requirements.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/lanes.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { requireBpf } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const TOOLS = ['iperf3', 'ss', 'ethtool'];
 const withLanes = (count: number) => ({ password: PASSWORD, args: [`--lanes=${count}`] });

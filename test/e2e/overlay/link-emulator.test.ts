@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GSO_UDP, VnetHeaderOffset } from '../../../fastdp/io/offload/vnet-header.js';
-import { e2e } from '../../support/e2e.js';
-import { addImpairedLink } from '../../support/lab/impaired-link.js';
-import { ImpairedDirection, REORDER_DELAY_MS } from '../../support/lab/impairments.js';
-import { agentIn } from '../../support/lab/workload.js';
+import { GSO_UDP, VnetHeaderOffset } from '../../../fastdp/io/offload/vnet-header.ts';
+import { e2e } from '../../support/e2e.ts';
+import { addImpairedLink } from '../../support/lab/impaired-link.ts';
+import { ImpairedDirection, REORDER_DELAY_MS } from '../../support/lab/impairments.ts';
+import { agentIn } from '../../support/lab/workload.ts';
 
 /** The combined size of the virtio-net, Ethernet, IPv4 and UDP headers. */
 const HEADER_BYTES = 10 + 14 + 20 + 8;

@@ -8,14 +8,14 @@
  * @tools iperf3
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../../support/durations.js';
-import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { reportDuration } from '../../support/durations.ts';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { PingStream, pingArguments } from '../../support/traffic/ping-stream.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 async function startTraffic(lab: Lab) {
   const { hosts } = switchedHosts(lab, 3);

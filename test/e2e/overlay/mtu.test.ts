@@ -7,13 +7,13 @@
  * @tools iperf3
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { addImpairedLink } from '../../support/lab/impaired-link.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
-import { agentIn, type Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { addImpairedLink } from '../../support/lab/impaired-link.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { routedHosts, switchedHosts } from '../../support/lab/topologies.ts';
+import { agentIn, type Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Time allowed for a TCP stream to resume after the path MTU changes. */
 const RECOVERY_MS = 30_000;

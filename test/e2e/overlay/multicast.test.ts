@@ -7,20 +7,20 @@
  *   w5 ── [h5] ─┘
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../../support/durations.js';
+import { reportDuration } from '../../support/durations.ts';
 import {
   attachWorkloadPerHost,
   e2e,
   e2eOnBothPaths,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { agentIn, type Workload } from '../../support/lab/workload.js';
-import type { MulticastStats } from '../../support/traffic/group-stream.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { agentIn, type Workload } from '../../support/lab/workload.ts';
+import type { MulticastStats } from '../../support/traffic/group-stream.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const PORT = 5001;
 const PAYLOAD_BYTES = 1_300;

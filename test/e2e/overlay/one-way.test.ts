@@ -11,12 +11,12 @@ import {
   PASSWORD,
   startMesh,
   waitFullMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { nftMatch } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { nftMatch } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const HOOK = 'type filter hook input priority 0; policy accept;';
 /** A peer that receives nothing requests heartbeats after 12 s, and times out after 20 s. */

@@ -1,5 +1,5 @@
 /** Tests that traffic fails over when a path breaks. See support/broken-paths.ts. */
-import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.js';
-import { e2eWithSharedFixture } from '../../support/e2e.js';
+import { BROKEN_PATHS, prepareHosts } from '../../support/broken-paths.ts';
+import { e2eWithSharedFixture } from '../../support/e2e.ts';
 
 e2eWithSharedFixture('traffic fails over when a path breaks', prepareHosts, BROKEN_PATHS);

@@ -5,13 +5,13 @@
  *   w1 ── [h1] ── gateway (NAT) ── [h2] ── w2
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
-import { defaultUnderlay, FAR, underlayAddresses } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { routedHosts, switchedHosts } from '../../support/lab/topologies.ts';
+import { defaultUnderlay, FAR, underlayAddresses } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const STREAM_BYTES = searchSize(8, 32) * 1024 ** 2;
 

@@ -7,14 +7,14 @@
  * @tools tcpdump
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { countMarkers, PINGS, TRUSTED, waitTrace } from '../../support/relay-capture.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { countMarkers, PINGS, TRUSTED, waitTrace } from '../../support/relay-capture.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 async function capture(lab: Lab, lastArgs: readonly string[], verdict: string): Promise<number> {
   const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];

@@ -14,13 +14,13 @@ import {
   e2eOnBothPaths,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { nftMatch } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { digShort } from '../../support/traffic/dns-client.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { nftMatch } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { digShort } from '../../support/traffic/dns-client.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 20_000;
 const TRANSFER_BYTES = 20_000_000;

@@ -6,14 +6,14 @@
  * @tools socat tcpdump
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { searchSize } from '../../support/thoroughness.js';
-import type { GroupsResult } from '../../support/traffic/udp-groups.js';
-import { vlanPing } from '../../support/traffic/vlan-ping.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2eOnBothPaths, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import type { GroupsResult } from '../../support/traffic/udp-groups.ts';
+import { vlanPing } from '../../support/traffic/vlan-ping.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const STREAM_BYTES = searchSize(48, 1024) * 1024 ** 2;
 const TRANSFER_LIMIT_MS = 300_000;

@@ -6,18 +6,18 @@
  *   w1 10.40.0.1 ── [h1] ══ loses 0.01 %, reorders 0.005 % ══ [h2] ── 10.40.0.2 w2
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { hostsOnLossyLink, switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { hostsOnLossyLink, switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
 import {
   dataPlaneOf,
   GOOD_LINK_RATES,
   transfer,
   transferLimitMs,
-} from '../../support/traffic/transfers.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/traffic/transfers.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const BYTES = 24 << 20;
 /** A loaded machine drops datagrams too, after which the routers wait before they try again. */

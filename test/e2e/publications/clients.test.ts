@@ -8,19 +8,19 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { buffer } from 'node:stream/consumers';
-import { MAX_UDP_FLOWS } from '../../../features/publications/target-rules.js';
-import { FAMILIES, type Family } from '../../../lib/core/ip.js';
-import { e2e } from '../../support/e2e.js';
-import { changeRule, Member } from '../../support/lab/named-hosts.js';
+import { MAX_UDP_FLOWS } from '../../../features/publications/target-rules.ts';
+import { FAMILIES, type Family } from '../../../lib/core/ip.ts';
+import { e2e } from '../../support/e2e.ts';
+import { changeRule, Member } from '../../support/lab/named-hosts.ts';
 import {
   CLIENT_ADDRESSES,
   createPublishedHome,
   SERVER_ADDRESSES,
-} from '../../support/lab/published-home.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/lab/published-home.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { SETTLE_MS } from '../../support/traffic/packet-sockets.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 

@@ -9,20 +9,20 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
-import { FAMILIES, type Family, joinHostPort } from '../../../lib/core/ip.js';
-import { e2e } from '../../support/e2e.js';
+import { FAMILIES, type Family, joinHostPort } from '../../../lib/core/ip.ts';
+import { e2e } from '../../support/e2e.ts';
 import {
   createProject,
   installCompose,
   move,
   removeContainers,
   requireCompose,
-} from '../../support/lab/compose-hosts.js';
-import { Internet, type Site } from '../../support/lab/sites.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
-import { requireTool } from '../../support/requirements.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import { Internet, type Site } from '../../support/lab/sites.ts';
+import { WholeHost } from '../../support/lab/whole-host.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 const LOG = '/root/mail/log/mail.log';

@@ -5,18 +5,18 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer } from 'node:net';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { changeRule } from '../../support/lab/named-hosts.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { changeRule } from '../../support/lab/named-hosts.ts';
 import {
   CLIENT_ADDRESSES,
   createPublishedHome,
   SERVER_ADDRESSES,
-} from '../../support/lab/published-home.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/lab/published-home.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 const NOT_WORKING = 6;

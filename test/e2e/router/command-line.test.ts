@@ -4,12 +4,12 @@
  *   w1 ── [h1] ── switch ── [h2] ── w2          both hosts are also exposed on the overlay
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { type Host, routerWithoutIpv6 } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { type Host, routerWithoutIpv6 } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 async function addresses(workload: Workload): Promise<string> {
   return (await workload.exec(['ip', '-o', '-4', 'addr', 'show'])).stdout;

@@ -11,15 +11,15 @@ import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.js';
-import { ROUTE_PURPOSES } from '../../../scripts/reference/route-purposes.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { demoteOtherAdmins, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { runSync } from '../../support/shell.js';
-import { waitFor } from '../../support/wait.js';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { ROUTE_PURPOSES } from '../../../scripts/reference/route-purposes.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { demoteOtherAdmins, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { runSync } from '../../support/shell.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** How long a slow boundary takes. It must exceed the time in which the test takes a snapshot. */
 const STALL_MS = 400;
@@ -223,7 +223,7 @@ exec ${runSync(['sh', '-c', 'command -v nft']).trim()} "$@"
   writeFileSync(join(directory, 'nft'), script, { mode: 0o755 });
   return {
     PATH: `${directory}:${process.env['PATH']}`,
-    NODE_OPTIONS: `--import=${new URL('../../support/lab/faulty-boundaries.js', import.meta.url)}`,
+    NODE_OPTIONS: `--import=${new URL('../../support/lab/faulty-boundaries.ts', import.meta.url)}`,
     WEAVE_FAULTS: directory,
     WEAVE_STALL_MS: `${STALL_MS}`,
   };

@@ -8,10 +8,10 @@ import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { arch, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { inOuterNetwork } from '../../support/outer-network.js';
-import { requireTool } from '../../support/requirements.js';
-import { run, runOk } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+import { inOuterNetwork } from '../../support/outer-network.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { run, runOk } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
 const SLOW = { timeoutMs: 300_000 };

@@ -3,11 +3,11 @@
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
-import { e2e } from '../../support/e2e.js';
-import { bootClones, findTokens, NPM_START } from '../../support/lab/clones.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { legacyDatabase } from '../../support/original-database.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import { bootClones, findTokens, NPM_START } from '../../support/lab/clones.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { legacyDatabase } from '../../support/original-database.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const isEncrypted = async (host: WholeHost): Promise<boolean> =>
   JSON.parse(await host.ok("weave report -f '{{.Router.Encryption}}'"));

@@ -9,14 +9,14 @@
 import assert from 'node:assert/strict';
 import { cpSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Problem } from '../../../lib/core/problem.js';
-import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
-import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { digShort } from '../../support/traffic/dns-client.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { HOST_UNREACHABLE } from '../../../lib/health/problems.ts';
+import { attachWorkloadPerHost, e2e, PASSWORD } from '../../support/e2e.ts';
+import { type Host, ownRouter, type RouterOptions, WEAVE } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { digShort } from '../../support/traffic/dns-client.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 const DEADLINE_MS = 60_000;
 /** Poll slowly, because each run of `weave doctor` takes CPU time from the routers. */

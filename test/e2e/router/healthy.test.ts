@@ -5,18 +5,18 @@
  * @tools conntrack
  */
 import assert from 'node:assert/strict';
-import type { NetworkOverview } from '../../../lib/api/network-overview.js';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { ContainerRuntime } from '../../support/fakes/container-runtime.js';
-import { KubernetesApi } from '../../support/fakes/kubernetes-api.js';
-import { hostsBehindNat, type NatType } from '../../support/lab/homes.js';
-import type { Host } from '../../support/lab/host.js';
-import { KubeNode } from '../../support/lab/kube-node.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.ts';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { ContainerRuntime } from '../../support/fakes/container-runtime.ts';
+import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import { hostsBehindNat, type NatType } from '../../support/lab/homes.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { KubeNode } from '../../support/lab/kube-node.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 90_000;
 const INTERVAL_MS = 1_000;

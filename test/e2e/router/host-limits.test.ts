@@ -10,12 +10,12 @@ import assert from 'node:assert/strict';
 import { randomUUID } from 'node:crypto';
 import { mkdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { run, runSync } from '../../support/shell.js';
-import { secondsUnderLoad, waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { run, runSync } from '../../support/shell.ts';
+import { secondsUnderLoad, waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 20_000;
 

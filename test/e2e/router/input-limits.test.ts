@@ -1,10 +1,10 @@
 /** Sends oversized input to a real router, which must refuse it briefly and change nothing. */
 import assert from 'node:assert/strict';
-import { MAX_DNS_ENTRIES_PER_PEER } from '../../../dns/name-table.js';
-import { e2e, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
+import { MAX_DNS_ENTRIES_PER_PEER } from '../../../dns/name-table.ts';
+import { e2e, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
 
 const post = (host: Host, body: string) =>
   host.api('POST', '/attach', body, { 'Content-Type': 'application/json' });

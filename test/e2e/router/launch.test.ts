@@ -1,8 +1,8 @@
 /** Tests how `weave launch` saves and reuses its options and peers, and what it warns about. */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
-import { WEAVE } from '../../support/lab/host.js';
-import { run } from '../../support/shell.js';
+import { e2e } from '../../support/e2e.ts';
+import { WEAVE } from '../../support/lab/host.ts';
+import { run } from '../../support/shell.ts';
 
 /**
  * Use separate PID, network and mount namespaces, because `weave launch` saves settings only on

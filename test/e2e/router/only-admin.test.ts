@@ -6,9 +6,9 @@ import { writeFileSync } from 'node:fs';
 import {
   POST_REMOVE_SCRIPT,
   PRE_REMOVE_SCRIPT,
-} from '../../../deploy/package/maintainer-scripts.js';
-import { e2e } from '../../support/e2e.js';
-import { bootClones, findTokens, NPM_STOP } from '../../support/lab/clones.js';
+} from '../../../deploy/package/maintainer-scripts.ts';
+import { e2e } from '../../support/e2e.ts';
+import { bootClones, findTokens, NPM_STOP } from '../../support/lab/clones.ts';
 
 /** The commands that delete the state, each with the advice that it gives without a terminal. */
 const REMOVALS = {

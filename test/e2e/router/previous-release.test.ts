@@ -7,14 +7,14 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.js';
-import { changeRule, NAMED_ARGS, startNamed, undoRule } from '../../support/lab/named-hosts.js';
-import { requirePreviousRelease } from '../../support/lab/previous-release.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.ts';
+import { changeRule, NAMED_ARGS, startNamed, undoRule } from '../../support/lab/named-hosts.ts';
+import { requirePreviousRelease } from '../../support/lab/previous-release.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const LIMIT_MS = 30_000;
 

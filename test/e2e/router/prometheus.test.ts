@@ -9,13 +9,13 @@
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Metrics that have no series unless network policies are enabled. */
 const MAY_BE_EMPTY = /weavenpc_/;

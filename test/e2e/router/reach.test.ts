@@ -10,12 +10,12 @@ import {
   e2eOnBothPaths,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { sealedMtu } from '../../support/lab/underlay.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { sealedMtu } from '../../support/lab/underlay.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const roundTripOf = async (host: Host) => (await host.report()).WeaveNet?.connections[0]?.roundTrip;
 

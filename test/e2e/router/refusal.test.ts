@@ -8,10 +8,10 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, WEAVER } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { type Host, WEAVER } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 e2e('a second router refuses to start on a host where one is running', [], async (lab) => {
   const [h1] = switchedHosts(lab, 1).hosts as [Host];

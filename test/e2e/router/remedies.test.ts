@@ -4,6 +4,6 @@
  *
  * @tools busybox iptables ufw
  */
-import { testSuggestedFixes } from '../../support/remedies.js';
+import { testSuggestedFixes } from '../../support/remedies.ts';
 
 testSuggestedFixes(true);

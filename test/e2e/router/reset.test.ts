@@ -3,10 +3,10 @@
  * is down, and leaves everything else intact.
  */
 import assert from 'node:assert/strict';
-import { attachWorkloadPerHost, e2e } from '../../support/e2e.js';
-import { type Host, WEAVE } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
+import { attachWorkloadPerHost, e2e } from '../../support/e2e.ts';
+import { type Host, WEAVE } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
 
 /** Runs the reset over a private /var/lib, to protect any router on the test machine. */
 const RESET = `

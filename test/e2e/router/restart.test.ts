@@ -11,11 +11,11 @@ import {
   e2eOnEitherPath,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Generous timeout for slow machines. An idle machine takes 2 to 6 s. */
 const RESUME_LIMIT_MS = 60_000;

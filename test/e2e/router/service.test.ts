@@ -11,11 +11,11 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { getPriority } from 'node:os';
-import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import type { Workload } from '../../support/lab/workload.js';
-import { waitFor } from '../../support/wait.js';
+import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import type { Workload } from '../../support/lab/workload.ts';
+import { waitFor } from '../../support/wait.ts';
 
 function statusField(pid: number, name: string): string {
   const status = readFileSync(`/proc/${pid}/status`, 'utf8');

@@ -8,12 +8,12 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { e2e } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 15_000;
 

@@ -10,17 +10,17 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdirSync, readFileSync, symlinkSync, truncateSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
 import {
   OPTIONAL_LISTENERS,
   type OptionalListenerName,
-} from '../../../lib/core/io/optional-listeners.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { FakeEngine } from '../../support/fakes/engine.js';
-import { asService } from '../../support/lab/as-service.js';
-import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../../lib/core/io/optional-listeners.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { FakeEngine } from '../../support/fakes/engine.ts';
+import { asService } from '../../support/lab/as-service.ts';
+import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const DEADLINE_MS = 30_000;
 const RANGE = ['--ipalloc-range', '10.36.0.0/16'];

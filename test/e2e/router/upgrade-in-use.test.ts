@@ -9,7 +9,7 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync, writeFileSync } from 'node:fs';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   connectHosts,
   createProject,
@@ -19,15 +19,15 @@ import {
   problemsOn,
   removeContainers,
   requireCompose,
-} from '../../support/lab/compose-hosts.js';
-import type { Host } from '../../support/lab/host.js';
-import { requirePreviousRelease } from '../../support/lab/previous-release.js';
-import { programsOfImages } from '../../support/lab/stand-in-images.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { NEAR } from '../../support/lab/underlay.js';
-import { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/lab/compose-hosts.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { requirePreviousRelease } from '../../support/lab/previous-release.ts';
+import { programsOfImages } from '../../support/lab/stand-in-images.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { NEAR } from '../../support/lab/underlay.ts';
+import { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor } from '../../support/wait.ts';
 
 // npm puts this checkout's `weave` first, which would hide the release that a host has installed.
 process.env['PATH'] = process.env['PATH']?.replaceAll(/[^:]*node_modules\/\.bin:/g, '');

@@ -13,13 +13,13 @@ import {
   e2eOnEitherPath,
   PASSWORD,
   startMesh,
-} from '../../support/e2e.js';
-import { fasterClock } from '../../support/fakes/fast-clock.js';
-import type { Host } from '../../support/lab/host.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { Workload } from '../../support/lab/workload.js';
-import { PingStream, pingArguments } from '../../support/traffic/ping-stream.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/e2e.ts';
+import { fasterClock } from '../../support/fakes/fast-clock.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { Workload } from '../../support/lab/workload.ts';
+import { PingStream, pingArguments } from '../../support/traffic/ping-stream.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const RESUME_LIMIT_MS = 60_000;
 

@@ -9,11 +9,11 @@
  * @tools dhcp-clients iptables
  */
 import assert from 'node:assert/strict';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { changeRule, Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
 import {
   arp,
   BROADCAST,
@@ -23,15 +23,15 @@ import {
   ipv6,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
+} from '../../support/traffic/frames.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
 import {
   holdFor,
   secondsUnderLoad,
   underLoad,
   waitFor,
   waitForProtection,
-} from '../../support/wait.js';
+} from '../../support/wait.ts';
 
 const DB = 5432;
 const SSH = 22;

@@ -11,23 +11,23 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { e2e } from '../../support/e2e.js';
+import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
   connectHosts,
   inspect,
   removeContainers,
   waitNoProblems,
-} from '../../support/lab/compose-hosts.js';
-import type { WholeHost } from '../../support/lab/whole-host.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
+} from '../../support/lab/compose-hosts.ts';
+import type { WholeHost } from '../../support/lab/whole-host.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
 import {
   findAnsweringServer,
   listFilterClients,
   startFilter,
   stopFilter,
-} from '../../support/traffic/dns-filter.js';
-import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/traffic/dns-filter.ts';
+import { secondsUnderLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const run = (options: string): string =>

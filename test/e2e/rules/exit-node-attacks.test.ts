@@ -10,12 +10,12 @@
 import assert from 'node:assert/strict';
 import type { Socket } from 'node:net';
 import { setTimeout } from 'node:timers/promises';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import { createInternetHost } from '../../support/lab/internet-host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { Member, startNamed } from '../../support/lab/named-hosts.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import { createInternetHost } from '../../support/lab/internet-host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 const SERVER = '203.0.113.80';
 const SSH = 22;

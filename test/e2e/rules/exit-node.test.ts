@@ -13,18 +13,18 @@ import assert from 'node:assert/strict';
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
-import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { createInternetHost } from '../../support/lab/internet-host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
+import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { createInternetHost } from '../../support/lab/internet-host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { Member, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
 import {
   listTailscaleCommands,
   listTunnelCommands,
   TAILSCALE_DOWN,
-} from '../../support/vpn-rules.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/vpn-rules.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 const SERVER = '203.0.113.80';
 const SERVER6 = '2001:db8:ff::80';

@@ -7,13 +7,13 @@
 import assert from 'node:assert/strict';
 import { createSocket, type Socket } from 'node:dgram';
 import { once } from 'node:events';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e } from '../../support/e2e.js';
-import { demoteOtherAdmins, Member, NAMED_ARGS } from '../../support/lab/named-hosts.js';
-import { createPublishedHome, SERVER_ADDRESSES } from '../../support/lab/published-home.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e } from '../../support/e2e.ts';
+import { demoteOtherAdmins, Member, NAMED_ARGS } from '../../support/lab/named-hosts.ts';
+import { createPublishedHome, SERVER_ADDRESSES } from '../../support/lab/published-home.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { SETTLE_MS } from '../../support/traffic/packet-sockets.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 30_000;
 

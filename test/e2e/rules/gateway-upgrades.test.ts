@@ -6,12 +6,12 @@
  * @safety
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { waitFor } from '../../support/wait.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 for (const [topology, count, secret] of [
   ['the only gateway', 1, { password: PASSWORD }],

@@ -8,15 +8,15 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { e2eWithSharedFixture } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { e2eWithSharedFixture } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const METADATA = '169.254.169.254';
 const PUBLIC_RANGE = '198.20.0.0/16';

@@ -10,20 +10,20 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
 import {
   changeRule,
   Member,
   NAMED_KERNEL_ARGS,
   startNamed,
   undoRule,
-} from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
+} from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
 import {
   BROADCAST,
   EtherType,
@@ -31,10 +31,10 @@ import {
   ipv4,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import type { NamespaceSockets } from '../../support/traffic/station.js';
-import { WG_QUICK_MARK_TABLE } from '../../support/vpn-rules.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import type { NamespaceSockets } from '../../support/traffic/station.ts';
+import { WG_QUICK_MARK_TABLE } from '../../support/vpn-rules.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 const BRIDGES = ['docker0', 'docker_gwbridge', 'br-0a1b2c3d4e5f', 'podman0', 'custom'];
 

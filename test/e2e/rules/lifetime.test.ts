@@ -11,15 +11,15 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { runSync } from '../../support/shell.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { runSync } from '../../support/shell.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   BROADCAST,
   EtherType,
@@ -27,9 +27,9 @@ import {
   ipv4,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/traffic/frames.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const DB = '10.36.0.77';
 const PORT = 5432;

@@ -10,21 +10,21 @@
  * @tools dhcp-clients
  */
 import assert from 'node:assert/strict';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { type Host, ownRouter } from '../../support/lab/host.js';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { type Host, ownRouter } from '../../support/lab/host.ts';
 import {
   changeRule,
   demoteOtherAdmins,
   Member,
   NAMED_ARGS,
   startNamed,
-} from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { VirtualMachine } from '../../support/lab/virtual-machine.js';
-import { runSync } from '../../support/shell.js';
-import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { VirtualMachine } from '../../support/lab/virtual-machine.ts';
+import { runSync } from '../../support/shell.ts';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const PORT = 5432;
 const LAN = '192.168.1.0/24';

@@ -9,20 +9,20 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
 import {
   demoteOtherAdmins,
   Member,
   NAMED_ARGS,
   startNamed,
   undoRule,
-} from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { underLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER as LAPTOP, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { underLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const OVERLAY = '10.36.0.0/24';
 const NEIGHBOUR = '192.168.1.10';

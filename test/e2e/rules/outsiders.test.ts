@@ -11,18 +11,18 @@
 
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { formatStatusSummary } from '../../../cli/status-summary.js';
-import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import type { Lab } from '../../support/lab/lab.js';
-import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.js';
-import type { NamespaceSockets } from '../../support/traffic/station.js';
-import { waitFor } from '../../support/wait.js';
+import { formatStatusSummary } from '../../../cli/status-summary.ts';
+import { OverviewEndpoints } from '../../../lib/api/network-overview.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { e2eWithSharedFixture, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import type { Lab } from '../../support/lab/lab.ts';
+import { changeRule, Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../support/traffic/frames.ts';
+import type { NamespaceSockets } from '../../support/traffic/station.ts';
+import { waitFor } from '../../support/wait.ts';
 
 type Target = readonly [server: NamespaceSockets, address: string, port?: number];
 

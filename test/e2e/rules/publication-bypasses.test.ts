@@ -20,20 +20,20 @@ import {
   DEFAULT_DB_PREFIX,
   PUBLICATION_NFT_TABLE,
   StateFileName,
-} from '../../../lib/api/host-resource-names.js';
-import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { SETTLE_MS } from '../../support/traffic/packet-sockets.js';
-import { ProbeNetwork } from '../../support/traffic/probe-network.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { projectRoot } from '../../support/vectors.js';
-import { listTunnelCommands, listWgQuickCommands, WG_QUICK_DOWN } from '../../support/vpn-rules.js';
-import { holdFor, waitFor } from '../../support/wait.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { Member, NAMED_ARGS, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { SETTLE_MS } from '../../support/traffic/packet-sockets.ts';
+import { ProbeNetwork } from '../../support/traffic/probe-network.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { listTunnelCommands, listWgQuickCommands, WG_QUICK_DOWN } from '../../support/vpn-rules.ts';
+import { holdFor, waitFor } from '../../support/wait.ts';
 
 const SOON_MS = 20_000;
 const [PUBLIC, CLIENT, HOME_LAN] = ['203.0.113.1', '203.0.113.7', '192.168.77.1'];

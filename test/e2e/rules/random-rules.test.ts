@@ -13,22 +13,22 @@ import { readFileSync } from 'node:fs';
 import type {
   LabelSelector,
   PolicyPeer,
-} from '../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
-import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
-import type { Protocol } from '../../../host/filter/filter-rule.js';
-import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.js';
-import { fc } from '../../support/fast-check.js';
-import type { Host } from '../../support/lab/host.js';
-import { changeRule, Member, startNamed, undoRule } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SEED_OFFSET } from '../../support/seed.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { holdFor, waitForProtection } from '../../support/wait.js';
+} from '../../../features/kubernetes/network-policy/compiler/cluster-objects.ts';
+import { ClusterState } from '../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
+import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import { e2eOnEitherPath, PASSWORD } from '../../support/e2e.ts';
+import { fc } from '../../support/fast-check.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { changeRule, Member, startNamed, undoRule } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { holdFor, waitForProtection } from '../../support/wait.ts';
 
 const PORTS = [80, 85];
 const NAMES = ['web', 'db', 'app', 'shop', 'cache', 'host1', 'host3', 'nothing'];

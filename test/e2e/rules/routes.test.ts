@@ -6,8 +6,8 @@
  *                               └─ .2 [h2] ─┘            └─ [h4] .4 ── its own 192.168.1.9
  */
 import assert from 'node:assert/strict';
-import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
+import { e2e, e2eOnBothPaths, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   changeRule,
   demoteOtherAdmins,
@@ -15,12 +15,12 @@ import {
   NAMED_ARGS,
   startNamed,
   undoRule,
-} from '../../support/lab/named-hosts.js';
-import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.js';
-import { routedHosts, switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { NamespaceSockets } from '../../support/traffic/station.js';
-import { underLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/lab/named-hosts.ts';
+import { IPP, LAN, PRINTER, printerBehind } from '../../support/lab/printer.ts';
+import { routedHosts, switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { NamespaceSockets } from '../../support/traffic/station.ts';
+import { underLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 /** Sends data to the printer, and returns the source address that it saw. */
 async function print(from: NamespaceSockets, printer: NamespaceSockets): Promise<string> {

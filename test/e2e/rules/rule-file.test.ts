@@ -7,13 +7,13 @@
  */
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
-import type { NetworkOverview } from '../../../lib/api/network-overview.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import type { Host } from '../../support/lab/host.js';
-import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { waitFor, waitForProtection } from '../../support/wait.js';
+import type { NetworkOverview } from '../../../lib/api/network-overview.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import type { Host } from '../../support/lab/host.ts';
+import { demoteOtherAdmins, Member, startNamed } from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { waitFor, waitForProtection } from '../../support/wait.ts';
 
 const PORT = 5432;
 

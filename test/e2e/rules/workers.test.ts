@@ -11,19 +11,19 @@
 
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { e2e, PASSWORD } from '../../support/e2e.js';
-import { Attacker } from '../../support/lab/attacker.js';
-import type { Host } from '../../support/lab/host.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { Attacker } from '../../support/lab/attacker.ts';
+import type { Host } from '../../support/lab/host.ts';
 import {
   changeRule,
   demoteOtherAdmins,
   Member,
   NAMED_ARGS,
   startNamed,
-} from '../../support/lab/named-hosts.js';
-import { switchedHosts } from '../../support/lab/topologies.js';
-import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.js';
+} from '../../support/lab/named-hosts.ts';
+import { switchedHosts } from '../../support/lab/topologies.ts';
+import { holdFor, underLoad, waitFor, waitForProtection } from '../../support/wait.ts';
 
 const PORT = 5432;
 

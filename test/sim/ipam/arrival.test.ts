@@ -7,15 +7,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { expectIpamConverged } from '../world/ipam-final.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.js';
-import { IpamWorld } from '../world/ipam-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { expectIpamConverged } from '../world/ipam-final.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.ts';
+import { IpamWorld } from '../world/ipam-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const SEEDS = searchSize(6, 200);

@@ -5,23 +5,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RingEntry } from '../../../ipam/allocator-types.js';
-import { decodeIpamState, type IpamGossipState } from '../../../ipam/peers/message-codec.js';
-import { IpamSignatures } from '../../../ipam/peers/message-signatures.js';
-import { findOwnerInRing, MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
+import type { RingEntry } from '../../../ipam/allocator-types.ts';
+import { decodeIpamState, type IpamGossipState } from '../../../ipam/peers/message-codec.ts';
+import { IpamSignatures } from '../../../ipam/peers/message-signatures.ts';
+import { findOwnerInRing, MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.ts';
 import {
   type AddressRange,
   mergeAdjacentRanges,
   rangeContains,
-} from '../../../ipam/space/address-range.js';
-import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { HostKeys } from '../world/host-keys.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.js';
-import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
+} from '../../../ipam/space/address-range.ts';
+import { formatIpv4, type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { HostKeys } from '../world/host-keys.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.ts';
+import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(10, 500));

@@ -5,21 +5,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AllocationState } from '../../../ipam/allocation/allocation-state.js';
-import { findPeersWithSurplus, reserveSize } from '../../../ipam/allocation/blocks.js';
-import { MAX_RING_ENTRIES } from '../../../ipam/peers/message-codec.js';
+import { AllocationState } from '../../../ipam/allocation/allocation-state.ts';
+import { findPeersWithSurplus, reserveSize } from '../../../ipam/allocation/blocks.ts';
+import { MAX_RING_ENTRIES } from '../../../ipam/peers/message-codec.ts';
 import {
   MAX_RING_ENTRY_VERSION,
   RELEASE_VERSION_INCREMENT,
   TAKEOVER_VERSION_INCREMENT,
-} from '../../../ipam/ring/ring.js';
-import { cidrToRange, rangeSize } from '../../../ipam/space/address-range.js';
-import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
-import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { IpamRig } from '../world/ipam-rig.js';
-import { SeededRandom } from '../world/seeded-random.js';
+} from '../../../ipam/ring/ring.ts';
+import { cidrToRange, rangeSize } from '../../../ipam/space/address-range.ts';
+import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.ts';
+import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { IpamRig } from '../world/ipam-rig.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const UNIVERSE = '10.32.0.0/12';
 const RANGE = cidrToRange(parseIpv4Cidr(UNIVERSE));

@@ -7,16 +7,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
-import { type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { HostKeys } from '../world/host-keys.js';
-import { expectNoLeakedAddresses } from '../world/ipam-final.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.js';
-import { IpamWorld } from '../world/ipam-world.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.ts';
+import { type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { HostKeys } from '../world/host-keys.ts';
+import { expectNoLeakedAddresses } from '../world/ipam-final.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.ts';
+import { IpamWorld } from '../world/ipam-world.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
 
 const MINUTE = 60_000;
 const SEEDS = Number(process.env['IPAM_SIM_SEEDS'] ?? searchSize(4, 250));

@@ -5,15 +5,15 @@
  * @suite short
  */
 import { test } from 'node:test';
-import type { IpamInitMode } from '../../../ipam/allocator-types.js';
-import type { Mac } from '../../../lib/core/mac.js';
-import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { assertGolden, showStatus } from '../../support/golden.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+import type { IpamInitMode } from '../../../ipam/allocator-types.ts';
+import type { Mac } from '../../../lib/core/mac.ts';
+import { type NumericIpv4Cidr, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { assertGolden, showStatus } from '../../support/golden.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

@@ -6,18 +6,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RingEntry } from '../../../ipam/allocator-types.js';
-import { decodeIpamState, type IpamGossipState } from '../../../ipam/peers/message-codec.js';
-import { rangeContains } from '../../../ipam/space/address-range.js';
-import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
-import { type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { type PeerName, UNKNOWN_PEER } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { HostKeys } from '../world/host-keys.js';
-import { expectNoLeakedAddresses } from '../world/ipam-final.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
+import type { RingEntry } from '../../../ipam/allocator-types.ts';
+import { decodeIpamState, type IpamGossipState } from '../../../ipam/peers/message-codec.ts';
+import { rangeContains } from '../../../ipam/space/address-range.ts';
+import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.ts';
+import { type Ipv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { HostKeys } from '../world/host-keys.ts';
+import { expectNoLeakedAddresses } from '../world/ipam-final.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const SEEDS = searchSize(8, 200);

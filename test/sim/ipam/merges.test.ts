@@ -7,20 +7,20 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamInitMode } from '../../../ipam/allocator-types.js';
-import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
+import type { IpamInitMode } from '../../../ipam/allocator-types.ts';
+import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.ts';
 import {
   formatIpv4Cidr,
   type NumericIpv4Cidr,
   parseIpv4Cidr,
-} from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { expectIpamConverged, expectNoLeakedAddresses } from '../world/ipam-final.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.js';
-import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
+} from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { expectIpamConverged, expectNoLeakedAddresses } from '../world/ipam-final.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { forSeedsOfBothSizes, ipamTuningFor } from '../world/ipam-sizes.ts';
+import { IpamWorld, type IpamWorldOptions } from '../world/ipam-world.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

@@ -1,9 +1,9 @@
 /** Tests what a host does when it returns after an outage, and what it reports during one. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { IpamRig } from '../world/ipam-rig.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { IpamRig } from '../world/ipam-rig.ts';
 
 const ADMINS = [1, 2] as PeerName[];
 const WORKERS = [3, 4] as PeerName[];

@@ -5,13 +5,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { networkPassword, removeHosts } from '../../support/members.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { listCloseCodes, type MemberNode, MembersWorld } from '../world/members-world.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { NEW_HOST } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { networkPassword, removeHosts } from '../../support/members.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { listCloseCodes, type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { NEW_HOST } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 type Hosts = [MemberNode, MemberNode, MemberNode, MemberNode];

@@ -6,10 +6,10 @@
  */
 import assert, { AssertionError } from 'node:assert/strict';
 import { test } from 'node:test';
-import { searchSize } from '../../support/thoroughness.js';
-import { type CodePatch, loadPatchedCode, REAL_MEMBERSHIP_CODE } from '../world/membership-code.js';
-import { MembershipHistory } from '../world/membership-history.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
+import { searchSize } from '../../support/thoroughness.ts';
+import { type CodePatch, loadPatchedCode, REAL_MEMBERSHIP_CODE } from '../world/membership-code.ts';
+import { MembershipHistory } from '../world/membership-history.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
 
 /** The number of histories after which a planted bug counts as missed. */
 const MAX_SEARCH = 1_000;

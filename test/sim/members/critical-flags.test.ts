@@ -2,15 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listMembershipWarnings } from '../../../features/membership/membership-monitor.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { SigningKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { signTrustRecord } from '../../../mesh/members/trust-record.js';
-import { networkPassword } from '../../support/members.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+import { listMembershipWarnings } from '../../../features/membership/membership-monitor.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { signTrustRecord } from '../../../mesh/members/trust-record.ts';
+import { networkPassword } from '../../support/members.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 /** Builds a network, and signs a second certificate with unknown fields for one of its workers. */
 function setUp(flags: number) {

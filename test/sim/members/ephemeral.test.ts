@@ -1,27 +1,27 @@
 /** Tests that the membership state stays bounded while ephemeral hosts come and go. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
-import { HOST_KEY_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { AuthenticatedHost } from '../../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { SerialRanges } from '../../../mesh/members/serial-ranges.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { HOST_KEY_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { AuthenticatedHost } from '../../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { SerialRanges } from '../../../mesh/members/serial-ranges.ts';
 import {
   batchTrustRecords,
   SERIES_BYTES,
   signTrustRecord,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
-import { MAX_EXPIRED_KEYS } from '../../../mesh/members/trust-store.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { entry, link, linkMap } from '../../support/topology.js';
-import { addExpiry } from '../world/machines.js';
-import { fixedGossipData } from '../world/malicious-member.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+} from '../../../mesh/members/trust-record.ts';
+import { MAX_EXPIRED_KEYS } from '../../../mesh/members/trust-store.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { entry, link, linkMap } from '../../support/topology.ts';
+import { addExpiry } from '../world/machines.ts';
+import { fixedGossipData } from '../world/malicious-member.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const EPHEMERAL = { isAdmin: false, tokenId: null, removeAfterSeconds: 60 } as const;
 const LIVE_HOSTS = 20;

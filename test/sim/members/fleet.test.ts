@@ -7,19 +7,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { DnsNameRegistry } from '../../../dns/name-registry.js';
-import type { IpamSnapshot } from '../../../ipam/allocator-types.js';
-import { MAX_PEERS } from '../../../lib/core/limits.js';
-import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { MAX_EXPIRED_KEYS } from '../../../mesh/members/trust-store.js';
-import { SHORT_ID_COUNT } from '../../../mesh/topology/short-id-registry.js';
-import { SEED_OFFSET } from '../../support/seed.js';
-import { measureTables } from '../../support/table-sizes.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { addExpiry, addNames, SimAllocator } from '../world/machines.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+import type { DnsNameRegistry } from '../../../dns/name-registry.ts';
+import type { IpamSnapshot } from '../../../ipam/allocator-types.ts';
+import { MAX_PEERS } from '../../../lib/core/limits.ts';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { MAX_EXPIRED_KEYS } from '../../../mesh/members/trust-store.ts';
+import { SHORT_ID_COUNT } from '../../../mesh/topology/short-id-registry.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
+import { measureTables } from '../../support/table-sizes.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { addExpiry, addNames, SimAllocator } from '../world/machines.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const WORKERS = searchSize(45, 10_000);
 /** The number of workers after which the partition and the restart are repeated. */

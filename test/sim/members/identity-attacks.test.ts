@@ -2,17 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { SIGNATURE_BYTES } from '../../../lib/core/crypto/host-key.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../../mesh/control-message.js';
+import { SIGNATURE_BYTES } from '../../../lib/core/crypto/host-key.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../../mesh/control-message.ts';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,
-} from '../../../mesh/peer/peer-name-conflict-resolver.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { RawPeer } from '../world/raw-peer.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { COPIED_HOST, NEW_HOST } from '../world/sim-node.js';
+} from '../../../mesh/peer/peer-name-conflict-resolver.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { RawPeer } from '../world/raw-peer.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { COPIED_HOST, NEW_HOST } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const OTHER_IP = '10.0.9.1';

@@ -7,15 +7,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { formatIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { type FullHost, makeFullHost } from '../world/machines.js';
-import { MaliciousMember } from '../world/malicious-member.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { formatIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { type FullHost, makeFullHost } from '../world/machines.ts';
+import { MaliciousMember } from '../world/malicious-member.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
 
 const MINUTE = 60_000;
 const ATTACKER = 66 as PeerName;

@@ -6,15 +6,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { StoredMembershipState } from '../../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { hostKeyOf, networkPassword, removeHosts } from '../../support/members.js';
-import { converge, isFullMesh } from '../world/expect.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { StoredMembershipState } from '../../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { hostKeyOf, networkPassword, removeHosts } from '../../support/members.ts';
+import { converge, isFullMesh } from '../world/expect.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const PASSWORD = encodeUtf8('wfvAwt7sj');

@@ -7,21 +7,21 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { JoinService } from '../../../features/membership/join-service.js';
+import { JoinService } from '../../../features/membership/join-service.ts';
 import {
   JoinExchange,
   type JoiningIdentity,
   runJoinInitiator,
-} from '../../../lib/api/join/exchange.js';
-import { parseJoinToken } from '../../../lib/api/join/token.js';
-import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { JoinGrant } from '../../../mesh/members/membership-types.js';
-import { memberContext } from '../../support/member-context.js';
-import { problemLines } from '../../support/problems.js';
-import { addExpiry, SimAllocator } from '../world/machines.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+} from '../../../lib/api/join/exchange.ts';
+import { parseJoinToken } from '../../../lib/api/join/token.ts';
+import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { JoinGrant } from '../../../mesh/members/membership-types.ts';
+import { memberContext } from '../../support/member-context.ts';
+import { problemLines } from '../../support/problems.ts';
+import { addExpiry, SimAllocator } from '../world/machines.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const MINUTE = 60_000;
 

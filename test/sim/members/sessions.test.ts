@@ -5,24 +5,24 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
-import type { MembershipHello } from '../../../mesh/members/membership-messages.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { networkPassword, removeHosts } from '../../support/members.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { entry, link, linkMap } from '../../support/topology.js';
-import { converge } from '../world/expect.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
+import type { MembershipHello } from '../../../mesh/members/membership-messages.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { networkPassword, removeHosts } from '../../support/members.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { entry, link, linkMap } from '../../support/topology.ts';
+import { converge } from '../world/expect.ts';
 import {
   haveSameRecords,
   listCloseCodes,
   type MemberNode,
   MembersWorld,
-} from '../world/members-world.js';
-import { RawPeer } from '../world/raw-peer.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { COPIED_HOST, NEW_HOST, type SimNode } from '../world/sim-node.js';
+} from '../world/members-world.ts';
+import { RawPeer } from '../world/raw-peer.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { COPIED_HOST, NEW_HOST, type SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const OTHER_IP = '10.0.9.1';

@@ -4,24 +4,24 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex } from '../../../lib/core/bytes.js';
-import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipData, PartialGossipChannel } from '../../../mesh/gossip-channel.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
+import { encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipData, PartialGossipChannel } from '../../../mesh/gossip-channel.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import {
   decodeTrustRecord,
   encodeTrustRecordList,
   signTrustRecord,
-} from '../../../mesh/members/trust-record.js';
-import { encodePeerNameMessage } from '../../../mesh/peer/peer-name-conflict-resolver.js';
-import { hostKeyOf, networkPassword } from '../../support/members.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
-import { converge } from '../world/expect.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+} from '../../../mesh/members/trust-record.ts';
+import { encodePeerNameMessage } from '../../../mesh/peer/peer-name-conflict-resolver.ts';
+import { hostKeyOf, networkPassword } from '../../support/members.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.ts';
+import { converge } from '../world/expect.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const PASSWORD = encodeUtf8('wfvAwt7sj');

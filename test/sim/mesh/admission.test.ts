@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.js';
-import { parseCidr } from '../../../lib/core/ip.js';
-import { CIPHERS } from '../../../mesh/peer/negotiate-cipher.js';
-import { converge, isFullMesh } from '../world/expect.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode, SimNodeOptions } from '../world/sim-node.js';
+import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.ts';
+import { parseCidr } from '../../../lib/core/ip.ts';
+import { CIPHERS } from '../../../mesh/peer/negotiate-cipher.ts';
+import { converge, isFullMesh } from '../world/expect.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode, SimNodeOptions } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 

@@ -1,11 +1,11 @@
 /** Checks when a router that has just started takes its records to be complete. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
-import { SlowLink } from '../world/slow-link.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
+import { SlowLink } from '../world/slow-link.ts';
 
 const RECORD_TYPE = 100;
 const RECORD_COUNT = 40;

@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipSender } from '../../../mesh/gossip-channel.js';
-import { isConverged } from '../world/expect.js';
-import { type FullHost, makeFullHost } from '../world/machines.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipSender } from '../../../mesh/gossip-channel.ts';
+import { isConverged } from '../world/expect.ts';
+import { type FullHost, makeFullHost } from '../world/machines.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const CHECK_MS = 5_000;

@@ -1,16 +1,16 @@
 /** Tests which of each other's endpoints the hosts in two homes and a cloud dial. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { selectEndpoints } from '../../../mesh/pair/host-endpoints.js';
-import { encodeNatCandidates } from '../../../mesh/pair/nat-candidates.js';
-import type { DialAction } from '../../../mesh/peer/dialer.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { type Route, SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
-import type { SimHost } from '../world/sim-world.js';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { selectEndpoints } from '../../../mesh/pair/host-endpoints.ts';
+import { encodeNatCandidates } from '../../../mesh/pair/nat-candidates.ts';
+import type { DialAction } from '../../../mesh/peer/dialer.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { type Route, SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
+import type { SimHost } from '../world/sim-world.ts';
 
 /** Each host's site, interface address and public address. Only the cloud has 1:1 NAT. */
 const HOSTS = [

@@ -1,18 +1,18 @@
 /** Tests forged topology entries sent by a malicious member or relayed by a legacy peer. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipChannel } from '../../../mesh/gossip-channel.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../../support/members.js';
-import { entry } from '../../support/topology.js';
-import { converge } from '../world/expect.js';
-import { fixedGossipData } from '../world/malicious-member.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipChannel } from '../../../mesh/gossip-channel.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../../support/members.ts';
+import { entry } from '../../support/topology.ts';
+import { converge } from '../world/expect.ts';
+import { fixedGossipData } from '../world/malicious-member.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const MAX_UINT64 = 2n ** 64n - 1n;

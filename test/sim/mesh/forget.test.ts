@@ -1,10 +1,10 @@
 /** Checks which hosts redial each other after a connected peer has been forgotten. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isFullMesh } from '../world/expect.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { isFullMesh } from '../world/expect.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 

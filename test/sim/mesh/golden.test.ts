@@ -5,13 +5,13 @@
  * @suite short
  */
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { assertGolden, showStatus } from '../../support/golden.js';
-import { formatTopologyView } from '../world/expect.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { WordSetGossip } from '../world/sim-channel.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { assertGolden, showStatus } from '../../support/golden.ts';
+import { formatTopologyView } from '../world/expect.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { WordSetGossip } from '../world/sim-channel.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

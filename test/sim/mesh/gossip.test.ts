@@ -6,12 +6,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { converge } from '../world/expect.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { WordSetGossip } from '../world/sim-channel.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode, SimNodeOptions } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { converge } from '../world/expect.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { WordSetGossip } from '../world/sim-channel.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode, SimNodeOptions } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 

@@ -7,14 +7,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { buildReport } from '../../../router/report/build-report.js';
-import { sampleReportInput } from '../../unit/router/report/report-rig.js';
-import { isConverged } from '../world/expect.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode, SimNodeOptions } from '../world/sim-node.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { buildReport } from '../../../router/report/build-report.ts';
+import { sampleReportInput } from '../../unit/router/report/report-rig.ts';
+import { isConverged } from '../world/expect.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode, SimNodeOptions } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const CHECKS = 5;

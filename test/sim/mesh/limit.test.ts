@@ -6,11 +6,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { searchSize } from '../../support/thoroughness.js';
-import { converge, isConverged } from '../world/expect.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { searchSize } from '../../support/thoroughness.ts';
+import { converge, isConverged } from '../world/expect.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 

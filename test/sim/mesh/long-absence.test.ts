@@ -5,9 +5,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../mesh/peer/known-neighbours.js';
-import { MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../mesh/peer/known-neighbours.ts';
+import { MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const MINUTE = 60_000;
 

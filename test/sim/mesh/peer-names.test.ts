@@ -7,15 +7,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { hostKeyOf, networkPassword } from '../../support/members.js';
-import { converge, isConverged, isFullMesh } from '../world/expect.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { COPIED_HOST, NEW_HOST, type SimNode, type SimNodeOptions } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { hostKeyOf, networkPassword } from '../../support/members.ts';
+import { converge, isConverged, isFullMesh } from '../world/expect.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { COPIED_HOST, NEW_HOST, type SimNode, type SimNodeOptions } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const COPY_IP = '10.0.9.1';

@@ -6,16 +6,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipData } from '../../../mesh/gossip-channel.js';
-import type { ConnectionStatus } from '../../../mesh/mesh-status-types.js';
-import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { isConverged, isFullMesh } from '../world/expect.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode, SimNodeOptions } from '../world/sim-node.js';
+import { ByteWriter, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipData } from '../../../mesh/gossip-channel.ts';
+import type { ConnectionStatus } from '../../../mesh/mesh-status-types.ts';
+import { encodeSignedRecords, HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { isConverged, isFullMesh } from '../world/expect.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode, SimNodeOptions } from '../world/sim-node.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

@@ -1,22 +1,22 @@
 /** Tests rekeying, which happens every three minutes, on connections that are carrying traffic. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { DataPlane } from '../../../fastdp/data-plane.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { TransportConnectionParams } from '../../../mesh/overlay-transport.js';
-import { REKEY_INTERVAL_MS } from '../../../mesh/peer/session-rekeyer.js';
-import { DataPath } from '../world/data-path.js';
+import { DataPlane } from '../../../fastdp/data-plane.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { TransportConnectionParams } from '../../../mesh/overlay-transport.ts';
+import { REKEY_INTERVAL_MS } from '../../../mesh/peer/session-rekeyer.ts';
+import { DataPath } from '../world/data-path.ts';
 import {
   aead,
   computeForwardingTables,
   FakeDatagrams,
   FakeTap,
   plainSecretbox,
-} from '../world/data-planes.js';
-import { MAC_A, MAC_B } from '../world/frames.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { TwoHosts } from '../world/two-hosts.js';
-import { udp } from '../world/two-planes.js';
+} from '../world/data-planes.ts';
+import { MAC_A, MAC_B } from '../world/frames.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { TwoHosts } from '../world/two-hosts.ts';
+import { udp } from '../world/two-planes.ts';
 
 const SECOND = 1_000;
 

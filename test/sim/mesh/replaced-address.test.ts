@@ -1,15 +1,15 @@
 /** Checks that hosts forget the configured address of a replaced member, and no other address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { formatNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { hostKeyOf } from '../../support/members.js';
-import { converge } from '../world/expect.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { formatNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { hostKeyOf } from '../../support/members.ts';
+import { converge } from '../world/expect.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const NEW_IP = '10.0.0.9';

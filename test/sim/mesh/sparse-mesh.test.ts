@@ -5,12 +5,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../../mesh/topology/link-selector.js';
-import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from '../world/expect.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { HashRings, LINK_IDLE_TIMEOUT_MS } from '../../../mesh/topology/link-selector.ts';
+import { assertBroadcastsArriveOnce, isConverged, isFullMesh } from '../world/expect.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 /** Maximum connections of an idle host: two neighbours in each of four hash rings. */

@@ -8,30 +8,30 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
-import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
 import type {
   MembershipHello,
   MembershipMessage,
-} from '../../../mesh/members/membership-messages.js';
+} from '../../../mesh/members/membership-messages.ts';
 import {
   encodeTrustRecordList,
   signCaKeyLink,
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
+} from '../../../mesh/members/trust-record.ts';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,
-} from '../../../mesh/peer/peer-name-conflict-resolver.js';
-import { claimCaKey, networkPassword, removeHosts } from '../../support/members.js';
-import { formatTopologyView } from '../world/expect.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { RAW_PEER_ADDRESS, RAW_PEER_IP, RawPeer, type RawPeerOptions } from '../world/raw-peer.js';
-import { SeededRandom } from '../world/seeded-random.js';
+} from '../../../mesh/peer/peer-name-conflict-resolver.ts';
+import { claimCaKey, networkPassword, removeHosts } from '../../support/members.ts';
+import { formatTopologyView } from '../world/expect.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { RAW_PEER_ADDRESS, RAW_PEER_IP, RawPeer, type RawPeerOptions } from '../world/raw-peer.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 /** A network from which an admin has been removed, and what the attacker took from that admin. */
 class Fixture {

@@ -6,12 +6,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isConverged } from '../world/expect.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
-import { SlowLink } from '../world/slow-link.js';
-import { TwoHosts } from '../world/two-hosts.js';
+import { isConverged } from '../world/expect.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
+import { SlowLink } from '../world/slow-link.ts';
+import { TwoHosts } from '../world/two-hosts.ts';
 
 const SECOND = 1_000;
 

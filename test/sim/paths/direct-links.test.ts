@@ -8,10 +8,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   EtherType,
   ethernet,
@@ -20,10 +20,10 @@ import {
   markOf,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { addWorkloadHost, type WorkloadHost as Host } from '../world/sim-workload.js';
+} from '../../support/traffic/frames.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { addWorkloadHost, type WorkloadHost as Host } from '../world/sim-workload.ts';
 
 const NAMES = [1, 2, 3, 4] as PeerName[];
 const SECOND = 1_000;

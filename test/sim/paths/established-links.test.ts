@@ -8,20 +8,20 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readU16 } from '../../../fastdp/packet/datagram-layout.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { type Ip, isIpv6, parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { Protocol } from '../../support/traffic/frames.js';
-import { TcpCapableDataPath } from '../world/data-path.js';
-import { MAC_A, MAC_B } from '../world/frames.js';
-import { KernelPath } from '../world/kernel-path.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { ipOfName, type Route, SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
-import type { SimHost } from '../world/sim-world.js';
-import { udp } from '../world/two-planes.js';
+import { readU16 } from '../../../fastdp/packet/datagram-layout.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { type Ip, isIpv6, parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { Protocol } from '../../support/traffic/frames.ts';
+import { TcpCapableDataPath } from '../world/data-path.ts';
+import { MAC_A, MAC_B } from '../world/frames.ts';
+import { KernelPath } from '../world/kernel-path.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { ipOfName, type Route, SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
+import type { SimHost } from '../world/sim-world.ts';
+import { udp } from '../world/two-planes.ts';
 
 const SECOND = 1_000;
 const FRAME_INTERVAL_MS = 250;

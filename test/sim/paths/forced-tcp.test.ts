@@ -1,15 +1,15 @@
 /** Tests `--force-tcp` between routers with real data planes. Host 1 pings host 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { TcpCapableDataPath } from '../world/data-path.js';
-import { KernelPath } from '../world/kernel-path.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNodeOptions } from '../world/sim-node.js';
-import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { TcpCapableDataPath } from '../world/data-path.ts';
+import { KernelPath } from '../world/kernel-path.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNodeOptions } from '../world/sim-node.ts';
+import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.ts';
 
 const password = encodeUtf8('secret');
 const SECOND_HOST = formatPeerName(2 as PeerName);

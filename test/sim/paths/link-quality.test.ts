@@ -6,14 +6,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { IDLE_PROBE_INTERVAL_MS } from '../../../fastdp/link/rtt-prober.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { parseMac } from '../../../lib/core/mac.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { LAST_RESORT_COST_MS } from '../../../mesh/overlay-transport.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { decodeLinkCosts } from '../../../mesh/topology/link-costs.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { IDLE_PROBE_INTERVAL_MS } from '../../../fastdp/link/rtt-prober.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { parseMac } from '../../../lib/core/mac.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { LAST_RESORT_COST_MS } from '../../../mesh/overlay-transport.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { decodeLinkCosts } from '../../../mesh/topology/link-costs.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   EtherType,
   ethernet,
@@ -22,11 +22,11 @@ import {
   markOf,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.js';
-import type { Impairment } from '../world/underlay.js';
+} from '../../support/traffic/frames.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.ts';
+import type { Impairment } from '../world/underlay.ts';
 
 const SECOND = 1_000;
 

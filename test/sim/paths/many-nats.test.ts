@@ -11,12 +11,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { forSeeds } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { addWorkloadHost } from '../world/sim-workload.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { forSeeds } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { addWorkloadHost } from '../world/sim-workload.ts';
 
 const SECOND = 1_000;
 

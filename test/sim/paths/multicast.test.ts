@@ -10,22 +10,22 @@ import { test } from 'node:test';
 import {
   MulticastTable,
   type MulticastTableDeps,
-} from '../../../features/multicast/multicast-table.js';
-import type { Mac } from '../../../lib/core/mac.js';
+} from '../../../features/multicast/multicast-table.ts';
+import type { Mac } from '../../../lib/core/mac.ts';
 import {
   type MulticastGroup,
   multicastGroupToBytes,
   multicastGroupToMac,
   readMulticastGroup,
-} from '../../../lib/core/multicast-group.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { DataPath } from '../world/data-path.js';
-import { converge } from '../world/expect.js';
-import { ethernet, ipv4Packet } from '../world/frames.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+} from '../../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { DataPath } from '../world/data-path.ts';
+import { converge } from '../world/expect.ts';
+import { ethernet, ipv4Packet } from '../world/frames.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const GROUPS = Array.from({ length: 6 }, (_, i) =>

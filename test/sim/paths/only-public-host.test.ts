@@ -9,11 +9,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { DnsNameRegistry } from '../../../dns/name-registry.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { membersOf } from '../../support/members.js';
-import { searchSize } from '../../support/thoroughness.js';
+import type { DnsNameRegistry } from '../../../dns/name-registry.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { membersOf } from '../../support/members.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 import {
   EtherType,
   ethernet,
@@ -22,12 +22,12 @@ import {
   markOf,
   Protocol,
   udp,
-} from '../../support/traffic/frames.js';
-import { addNames } from '../world/machines.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
-import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.js';
+} from '../../support/traffic/frames.ts';
+import { addNames } from '../world/machines.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
+import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

@@ -1,14 +1,14 @@
 /** Checks that traffic and sessions follow a home's new public address, but not a replay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { WeaveError } from '../../../lib/core/errors.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { DataPlaneNetwork } from '../world/data-planes.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { WeaveError } from '../../../lib/core/errors.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { DataPlaneNetwork } from '../world/data-planes.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.ts';
 
 const TIMED_OUT = new WeaveError('ETIMEDOUT', 'timed out');
 const NEW_IP = parseIp('203.0.113.7');

@@ -7,13 +7,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.js';
-import { writeU48 } from '../../../fastdp/packet/datagram-layout.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { forSeeds, SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.js';
+import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.ts';
+import { writeU48 } from '../../../fastdp/packet/datagram-layout.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { forSeeds, SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import { addWorkloadHost, type WorkloadHost } from '../world/sim-workload.ts';
 
 const NAMES = [1, 2, 3] as PeerName[];
 /** Marker in the ping payload, used to detect plaintext at the relay. */

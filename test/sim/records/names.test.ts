@@ -5,17 +5,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { computeNameEntryKey, isLiveNameEntry } from '../../../dns/name-entry.js';
+import { computeNameEntryKey, isLiveNameEntry } from '../../../dns/name-entry.ts';
 import {
   type DnsNameRegistry,
   UNREACHABLE_PEER_DNS_RETENTION_MS,
-} from '../../../dns/name-registry.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { converge } from '../world/expect.js';
-import { addNames } from '../world/machines.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+} from '../../../dns/name-registry.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { converge } from '../world/expect.ts';
+import { addNames } from '../world/machines.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const HOSTNAMES = ['web', 'Web', 'db', 'a.sub', 'cache'].map((name) => `${name}.weave.local.`);

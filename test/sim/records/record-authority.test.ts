@@ -2,21 +2,21 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsNameTable } from '../../../dns/name-table.js';
-import { RuleNameTracker } from '../../../features/access/names/rule-name-tracker.js';
+import { DnsNameTable } from '../../../dns/name-table.ts';
+import { RuleNameTracker } from '../../../features/access/names/rule-name-tracker.ts';
 import {
   createPublisherCheck,
   toNameEntry,
-} from '../../../features/access/names/target-record-trust.js';
-import { parseRule } from '../../../features/access/rules/rule.js';
-import { EMPTY_RULE_NAMES } from '../../../features/access/state.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { authorityOf, MemoryState } from '../../support/policy-authority.js';
-import { rulesContext } from '../../support/rules-context.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
+} from '../../../features/access/names/target-record-trust.ts';
+import { parseRule } from '../../../features/access/rules/rule.ts';
+import { EMPTY_RULE_NAMES } from '../../../features/access/state.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { authorityOf, MemoryState } from '../../support/policy-authority.ts';
+import { rulesContext } from '../../support/rules-context.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
 
 const ADDRESS = '10.32.0.5' as Ip;
 

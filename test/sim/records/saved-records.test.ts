@@ -1,11 +1,11 @@
 /** Checks which records of other hosts survive a restart, and that they do no harm. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8, fromHex } from '../../../lib/core/bytes.js';
-import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.js';
-import { type MemberNode, MembersWorld } from '../world/members-world.js';
-import { SeededRandom } from '../world/seeded-random.js';
-import type { SimNode } from '../world/sim-node.js';
+import { decodeUtf8, encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { type MemberNode, MembersWorld } from '../world/members-world.ts';
+import { SeededRandom } from '../world/seeded-random.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const MINUTE = 60_000;
 const NETWORKS = HOST_RECORD_TYPE.dockerNetworks;

@@ -7,20 +7,20 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RuleDiagnostics } from '../../../features/access/explain/rule-diagnostics.js';
-import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.js';
-import { accessStateSchema } from '../../../features/access/state.js';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { testEnv } from '../../support/env.js';
-import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../support/policy-authority.js';
-import { problemLines } from '../../support/problems.js';
-import { rulesContext } from '../../support/rules-context.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
-import { SimNetwork } from '../world/sim-network.js';
-import type { SimNode } from '../world/sim-node.js';
+import { RuleDiagnostics } from '../../../features/access/explain/rule-diagnostics.ts';
+import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { accessStateSchema } from '../../../features/access/state.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { testEnv } from '../../support/env.ts';
+import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../support/policy-authority.ts';
+import { problemLines } from '../../support/problems.ts';
+import { rulesContext } from '../../support/rules-context.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
+import { SimNetwork } from '../world/sim-network.ts';
+import type { SimNode } from '../world/sim-node.ts';
 
 const NEW_PASSWORD = encodeUtf8('another password of the policy tests');
 

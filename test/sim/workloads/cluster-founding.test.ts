@@ -6,10 +6,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NETWORK } from '../../../features/kubernetes/node/cluster-record.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { FoundingWorld, permitsFounding, type SimulatedNode } from '../world/founding-world.js';
-import { listSeeds, SeededRandom } from '../world/seeded-random.js';
+import { NETWORK } from '../../../features/kubernetes/node/cluster-record.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { FoundingWorld, permitsFounding, type SimulatedNode } from '../world/founding-world.ts';
+import { listSeeds, SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60_000;

@@ -7,13 +7,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { ClusterWorld } from '../world/cluster-world.js';
-import { expectNoLeakedAddresses } from '../world/ipam-final.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { IpamWorld } from '../world/ipam-world.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
+import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { ClusterWorld } from '../world/cluster-world.ts';
+import { expectNoLeakedAddresses } from '../world/ipam-final.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { IpamWorld } from '../world/ipam-world.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 
 const MINUTE = 60_000;
 /** Total number of nodes that join during a run. */

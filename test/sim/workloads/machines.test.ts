@@ -7,16 +7,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { Mac } from '../../../lib/core/mac.js';
-import { formatIpv4, type Ipv4, parseIpv4Cidr, toIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import { type DhcpMessage, DhcpMessageType } from '../../../workloads/vms/dhcp-message.js';
-import { type DhcpAction, DhcpServer } from '../../../workloads/vms/dhcp-server.js';
-import { vmIdForMac } from '../../../workloads/vms/vm-registry.js';
-import { searchSize } from '../../support/thoroughness.js';
-import type { IpamHost } from '../world/ipam-host.js';
-import { IpamWorld } from '../world/ipam-world.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { Mac } from '../../../lib/core/mac.ts';
+import { formatIpv4, type Ipv4, parseIpv4Cidr, toIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import { type DhcpMessage, DhcpMessageType } from '../../../workloads/vms/dhcp-message.ts';
+import { type DhcpAction, DhcpServer } from '../../../workloads/vms/dhcp-server.ts';
+import { vmIdForMac } from '../../../workloads/vms/vm-registry.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import type { IpamHost } from '../world/ipam-host.ts';
+import { IpamWorld } from '../world/ipam-world.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 
 const HOSTS = 20;
 const MACHINES = 500;

@@ -10,9 +10,9 @@ import {
   type StoredWorkload,
   WorkloadRegistry,
   type WorkloadRegistryAction,
-} from '../../../workloads/registry/workload-registry.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { forSeeds, type SeededRandom } from '../world/seeded-random.js';
+} from '../../../workloads/registry/workload-registry.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 
 const SECOND = 1000;
 const COUNT = 6;

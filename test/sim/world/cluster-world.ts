@@ -9,17 +9,17 @@ import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
-} from '../../../features/kubernetes/node/address-range-reclaimer.js';
+} from '../../../features/kubernetes/node/address-range-reclaimer.ts';
 import {
   type ClusterRecord,
   decodeClusterRecord,
   type NodeUids,
-} from '../../../features/kubernetes/node/cluster-record.js';
-import { DeletedNodeTracker } from '../../../features/kubernetes/node/deleted-node-tracker.js';
-import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import type { IpamHost } from './ipam-host.js';
-import type { IpamWorld } from './ipam-world.js';
-import type { SeededRandom } from './seeded-random.js';
+} from '../../../features/kubernetes/node/cluster-record.ts';
+import { DeletedNodeTracker } from '../../../features/kubernetes/node/deleted-node-tracker.ts';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import type { IpamHost } from './ipam-host.ts';
+import type { IpamWorld } from './ipam-world.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 const MAX_LATENCY_MS = 500;
 const MAX_LAG_MS = 3_000;

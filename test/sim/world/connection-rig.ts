@@ -1,17 +1,17 @@
 /** Test harness that runs a `Connection` without sockets and records its actions. */
-import { concatBytes, fromHex } from '../../../lib/core/bytes.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
-import type { Random } from '../../../lib/core/random.js';
+import { concatBytes, fromHex } from '../../../lib/core/bytes.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
+import type { Random } from '../../../lib/core/random.ts';
 import {
   type CloseReason,
   Connection,
   type ConnectionOptions,
   type PeerHandshakeInfo,
-} from '../../../mesh/peer/connection.js';
-import type { RekeyAction } from '../../../mesh/peer/session-rekeyer.js';
-import type { PeerIdentity } from '../../../mesh/topology/peer-entry.js';
-import { ScriptedRandom } from '../../support/fakes/scripted-random.js';
-import { membersOf } from '../../support/members.js';
+} from '../../../mesh/peer/connection.ts';
+import type { RekeyAction } from '../../../mesh/peer/session-rekeyer.ts';
+import type { PeerIdentity } from '../../../mesh/topology/peer-entry.ts';
+import { ScriptedRandom } from '../../support/fakes/scripted-random.ts';
+import { membersOf } from '../../support/members.ts';
 
 const ALPHA: PeerIdentity = {
   name: parsePeerName('82:00:00:00:00:01'),

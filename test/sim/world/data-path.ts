@@ -3,20 +3,20 @@
  * order, with an optional delay to simulate a busy host.
  */
 
-import { DataPlane } from '../../../fastdp/data-plane.js';
-import type { Endpoint } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { DataPlane } from '../../../fastdp/data-plane.ts';
+import type { Endpoint } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import { aead, FakeDatagrams, plainSecretbox } from './data-planes.js';
-import { Driver } from './driver.js';
-import type { EventQueue } from './event-queue.js';
-import { ipOfName, type SimNetwork } from './sim-network.js';
+} from '../../../mesh/overlay-transport.ts';
+import { aead, FakeDatagrams, plainSecretbox } from './data-planes.ts';
+import { Driver } from './driver.ts';
+import type { EventQueue } from './event-queue.ts';
+import { ipOfName, type SimNetwork } from './sim-network.ts';
 
 export class DataPath implements OverlayTransport {
   readonly name = 'sleeve';

@@ -3,31 +3,31 @@
  * jumps from one event to the next, so tests never sleep.
  */
 
-import { DataPlane } from '../../../fastdp/data-plane.js';
-import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/datagram-and-tap-ports.js';
-import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
-import type { GsoFrame } from '../../../fastdp/packet/gso-frame.js';
-import type { AeadCiphers, Secretbox } from '../../../lib/core/crypto/datagram-ciphers.js';
-import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.js';
+import { DataPlane } from '../../../fastdp/data-plane.ts';
+import type { DatagramPort, SendFailure, TapPort } from '../../../fastdp/datagram-and-tap-ports.ts';
+import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.ts';
+import type { GsoFrame } from '../../../fastdp/packet/gso-frame.ts';
+import type { AeadCiphers, Secretbox } from '../../../lib/core/crypto/datagram-ciphers.ts';
+import { secretboxOpen, secretboxSeal } from '../../../lib/core/crypto/nacl.ts';
 import {
   type Endpoint,
   type Family,
   formatEndpoint,
   type Ip,
   parseIp,
-} from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { SocketAddress, type UnderlayPath } from '../../../lib/core/socket-address.js';
-import { loadAesGcmBackend } from '../../../lib/sys/crypto/load-aead.js';
+} from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { SocketAddress, type UnderlayPath } from '../../../lib/core/socket-address.ts';
+import { loadAesGcmBackend } from '../../../lib/sys/crypto/load-aead.ts';
 import type {
   DataCipher,
   ForwardingTables,
   TransportAttributes,
   TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import { showBytes } from '../../support/golden.js';
-import { EventQueue } from './event-queue.js';
-import { SeededRandom } from './seeded-random.js';
+} from '../../../mesh/overlay-transport.ts';
+import { showBytes } from '../../support/golden.ts';
+import { EventQueue } from './event-queue.ts';
+import { SeededRandom } from './seeded-random.ts';
 
 export const aead = loadAesGcmBackend();
 

@@ -2,7 +2,7 @@
  * Drives a sans-IO state machine in simulated time. Like the `io/` layer of a real router, it
  * delivers inputs, performs actions and manages the timer.
  */
-import type { EventQueue } from './event-queue.js';
+import type { EventQueue } from './event-queue.ts';
 
 export interface DriverOptions {
   /** Returns the time at which `handleTimeout` is next due, or Infinity if no timer is set. */

@@ -1,8 +1,8 @@
 /** Assertions and convergence checks for simulated meshes. */
 import assert from 'node:assert/strict';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { SimNetwork } from './sim-network.js';
-import type { SimNode } from './sim-node.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { SimNetwork } from './sim-network.ts';
+import type { SimNode } from './sim-node.ts';
 
 /** Formats a router's view of the topology as a string for comparison. */
 export function formatTopologyView(node: SimNode): string {

@@ -8,28 +8,28 @@ import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
   type StoredClusterRecord,
-} from '../../../features/kubernetes/node/address-range-reclaimer.js';
-import type { ClusterApi } from '../../../features/kubernetes/node/cluster-api.js';
+} from '../../../features/kubernetes/node/address-range-reclaimer.ts';
+import type { ClusterApi } from '../../../features/kubernetes/node/cluster-api.ts';
 import {
   type Annotations,
   isFoundingOpen,
   NETWORK,
-} from '../../../features/kubernetes/node/cluster-record.js';
-import { NetworkFounding } from '../../../features/kubernetes/node/network-founding.js';
+} from '../../../features/kubernetes/node/cluster-record.ts';
+import { NetworkFounding } from '../../../features/kubernetes/node/network-founding.ts';
 import {
   type IdentityDeps,
   NetworkIdentity,
   type SavedIdentity,
-} from '../../../features/kubernetes/node/network-identity.js';
-import { NodeList } from '../../../features/kubernetes/node/node-list.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import { formatIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { fake } from '../../support/context.js';
-import type { IpamHost } from './ipam-host.js';
-import { IpamWorld } from './ipam-world.js';
-import type { SeededRandom } from './seeded-random.js';
+} from '../../../features/kubernetes/node/network-identity.ts';
+import { NodeList } from '../../../features/kubernetes/node/node-list.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import { formatIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { fake } from '../../support/context.ts';
+import type { IpamHost } from './ipam-host.ts';
+import { IpamWorld } from './ipam-world.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 const STEP_MS = 250;
 const POLL_MS = 1_000;

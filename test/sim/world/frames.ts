@@ -2,9 +2,9 @@
  * Builds Ethernet frames and IP packets for tests, using addresses from the documentation ranges.
  */
 
-import { checksumAdd, checksumFinish } from '../../../fastdp/packet/checksum.js';
-import { writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
-import { concatBytes } from '../../../lib/core/bytes.js';
+import { checksumAdd, checksumFinish } from '../../../fastdp/packet/checksum.ts';
+import { writeU16, writeU48 } from '../../../fastdp/packet/datagram-layout.ts';
+import { concatBytes } from '../../../lib/core/bytes.ts';
 
 export const MAC_A = 0x0200_0000_0001;
 export const MAC_B = 0x0200_0000_0002;

@@ -2,12 +2,12 @@
  * Provides host keys for simulated routers that have no password, as if every public key had
  * already been distributed. The routers share a cache of signature checks to keep simulations fast.
  */
-import { concatBytes, equalBytes } from '../../../lib/core/bytes.js';
-import { isSignedBy, setEd25519Backend } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { loadEd25519Backend } from '../../../lib/sys/crypto/ed25519.js';
-import type { MemberKeyring } from '../../../mesh/members/keyring.js';
-import { hostKeyOf } from '../../support/members.js';
+import { concatBytes, equalBytes } from '../../../lib/core/bytes.ts';
+import { isSignedBy, setEd25519Backend } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { loadEd25519Backend } from '../../../lib/sys/crypto/ed25519.ts';
+import type { MemberKeyring } from '../../../mesh/members/keyring.ts';
+import { hostKeyOf } from '../../support/members.ts';
 
 // Signature checks dominate the cost of these simulations, so use the router's faster backend.
 setEd25519Backend(await loadEd25519Backend());

@@ -8,10 +8,10 @@
  * v3 peer.
  */
 import assert from 'node:assert/strict';
-import type { IpamStatus } from '../../../ipam/allocator-types.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { IpamHost } from './ipam-host.js';
+import type { IpamStatus } from '../../../ipam/allocator-types.ts';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { IpamHost } from './ipam-host.ts';
 
 const SHOWN_WITHIN_MS = 30_000;
 

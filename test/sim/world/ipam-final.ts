@@ -3,9 +3,9 @@
  * still be allocated.
  */
 import assert from 'node:assert/strict';
-import { formatIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
-import type { IpamWorld } from './ipam-world.js';
+import { formatIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
+import type { IpamWorld } from './ipam-world.ts';
 
 const MINUTE = 60_000;
 /** Number of concurrent allocation requests per host. */

@@ -3,7 +3,7 @@
  * can happen between any two allocator actions, and preserves only the disk and the workloads.
  */
 import assert from 'node:assert/strict';
-import { Allocator } from '../../../ipam/allocator.js';
+import { Allocator } from '../../../ipam/allocator.ts';
 import type {
   AddressInPeerRangeStatus,
   ExistingAllocation,
@@ -15,14 +15,14 @@ import type {
   IpamSnapshot,
   IpamStateDelta,
   IpamStatus,
-} from '../../../ipam/allocator-types.js';
-import type { IpamSignaturesDeps } from '../../../ipam/peers/message-signatures.js';
-import { type AddressRange, rangeContains } from '../../../ipam/space/address-range.js';
-import type { IpamTuning } from '../../../ipam/tuning.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { showBytes } from '../../support/golden.js';
-import type { SeededRandom } from './seeded-random.js';
+} from '../../../ipam/allocator-types.ts';
+import type { IpamSignaturesDeps } from '../../../ipam/peers/message-signatures.ts';
+import { type AddressRange, rangeContains } from '../../../ipam/space/address-range.ts';
+import type { IpamTuning } from '../../../ipam/tuning.ts';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { showBytes } from '../../support/golden.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 export interface IpamHostOptions {
   readonly name: PeerName;

@@ -1,6 +1,6 @@
 /** Converts IPAM messages to the subset that Weave Net 2 sends and understands. */
 import assert from 'node:assert/strict';
-import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.js';
+import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.ts';
 
 const RING_UPDATE = 1;
 const HANDSHAKE = 3;

@@ -6,21 +6,21 @@
  * Step 9 concerns ipam/io/, which is not simulated. unit/ipam/io/ipam-runner.test.ts covers it.
  */
 import assert from 'node:assert/strict';
-import type { IpamAction, IpamSnapshot } from '../../../ipam/allocator-types.js';
+import type { IpamAction, IpamSnapshot } from '../../../ipam/allocator-types.ts';
 import {
   decodeIpamUnicast,
   type RangeHandshakeMessage,
-} from '../../../ipam/peers/message-codec.js';
-import { PEER_LEAVE_VERSION_INCREMENT } from '../../../ipam/ring/ring.js';
+} from '../../../ipam/peers/message-codec.ts';
+import { PEER_LEAVE_VERSION_INCREMENT } from '../../../ipam/ring/ring.ts';
 import {
   type AddressRange,
   rangeContains,
   rangesOverlap,
-} from '../../../ipam/space/address-range.js';
-import { isAddressInRanges, subtractRanges } from '../../../ipam/space/local-address-space.js';
-import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { IpamHost } from './ipam-host.js';
+} from '../../../ipam/space/address-range.ts';
+import { isAddressInRanges, subtractRanges } from '../../../ipam/space/local-address-space.ts';
+import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { IpamHost } from './ipam-host.ts';
 
 const HANDSHAKE_TYPE = 3;
 /** The shortest time after which a host may stop waiting for a confirmation. */

@@ -1,26 +1,26 @@
 /** Test harness for a few allocators. Messages are queued until the test delivers them. */
 
-import { Allocator } from '../../../ipam/allocator.js';
+import { Allocator } from '../../../ipam/allocator.ts';
 import type {
   ExistingAllocation,
   IpamInitMode,
   IpamOptions,
   IpamResult,
   IpamSnapshot,
-} from '../../../ipam/allocator-types.js';
-import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
+} from '../../../ipam/allocator-types.ts';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.ts';
 import {
   formatIpv4,
   type Ipv4,
   type NumericIpv4Cidr,
   parseIpv4,
   parseIpv4Cidr,
-} from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
-import type { HostKeys } from './host-keys.js';
-import { toLegacyIpamMessage } from './ipam-legacy.js';
-import { SeededRandom } from './seeded-random.js';
+} from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.ts';
+import type { HostKeys } from './host-keys.ts';
+import { toLegacyIpamMessage } from './ipam-legacy.ts';
+import { SeededRandom } from './seeded-random.ts';
 
 export interface SentIpamMessage {
   readonly from: PeerName;

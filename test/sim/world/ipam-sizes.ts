@@ -3,8 +3,8 @@
  * already form a large network. The second run covers paced handshakes, confirmed donations and
  * takeover votes without a ring, at the cost of simulating only a few hosts.
  */
-import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
-import { forSeeds, type SeededRandom } from './seeded-random.js';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.ts';
+import { forSeeds, type SeededRandom } from './seeded-random.ts';
 
 /** The seed selects the tuning, so that `SIM_SEED` is enough to repeat a run. */
 const FIRST_LARGE_SEED = 1_000_000;

@@ -4,24 +4,24 @@
  * checked after each step, and the safety proof (ipam-proof.ts) after each action.
  */
 import assert from 'node:assert/strict';
-import type { IpamInitMode, IpamStatus } from '../../../ipam/allocator-types.js';
+import type { IpamInitMode, IpamStatus } from '../../../ipam/allocator-types.ts';
 import {
   encodeIpamState,
   encodeIpamUnicast,
   type IpamGossipState,
-} from '../../../ipam/peers/message-codec.js';
-import { cidrToRange } from '../../../ipam/space/address-range.js';
-import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.js';
-import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
-import { EventQueue } from './event-queue.js';
-import type { HostKeys } from './host-keys.js';
-import { IpamInvariantChecker } from './ipam-contacts.js';
-import { IpamHost } from './ipam-host.js';
-import { toLegacyIpamMessage } from './ipam-legacy.js';
-import { IpamProofChecker } from './ipam-proof.js';
-import type { SeededRandom } from './seeded-random.js';
+} from '../../../ipam/peers/message-codec.ts';
+import { cidrToRange } from '../../../ipam/space/address-range.ts';
+import { DEFAULT_IPAM_TUNING, type IpamTuning } from '../../../ipam/tuning.ts';
+import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.ts';
+import { EventQueue } from './event-queue.ts';
+import type { HostKeys } from './host-keys.ts';
+import { IpamInvariantChecker } from './ipam-contacts.ts';
+import { IpamHost } from './ipam-host.ts';
+import { toLegacyIpamMessage } from './ipam-legacy.ts';
+import { IpamProofChecker } from './ipam-proof.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 export interface IpamWorldOptions {
   readonly hosts: number;

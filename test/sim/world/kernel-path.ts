@@ -4,8 +4,8 @@
  * from a sender that its tables allow.
  */
 
-import { ANY_VNI } from '../../../fastdp/kernel/bpf-map-layout.js';
-import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.js';
+import { ANY_VNI } from '../../../fastdp/kernel/bpf-map-layout.ts';
+import { vxlanOverheadBytes } from '../../../fastdp/kernel/heartbeat-frame.ts';
 import {
   type FastPathMapOperations,
   type FrameCounts,
@@ -13,18 +13,18 @@ import {
   type VxlanPeerRoute,
   type VxlanSender,
   VxlanTunnelManager,
-} from '../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import { type Ip, parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+} from '../../../fastdp/kernel/vxlan-tunnel-manager.ts';
+import { type Ip, parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import { Driver } from './driver.js';
-import { ipOfName, type SimNetwork } from './sim-network.js';
-import type { Underlay } from './underlay.js';
+} from '../../../mesh/overlay-transport.ts';
+import { Driver } from './driver.ts';
+import { ipOfName, type SimNetwork } from './sim-network.ts';
+import type { Underlay } from './underlay.ts';
 
 const WORKLOAD_MTU = 1376;
 const UNSPECIFIED_IP = parseIp('0.0.0.0');

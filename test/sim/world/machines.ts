@@ -3,20 +3,20 @@
  * that they are registered before the first connection.
  */
 
-import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
-import { DnsNameRegistry } from '../../../dns/name-registry.js';
-import { ExpiryService } from '../../../features/membership/expiry-service.js';
-import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
-import { createIpamMembershipView } from '../../../workloads/addresses/address-service.js';
-import { testEnv } from '../../support/env.js';
-import { memberContext } from '../../support/member-context.js';
-import type { Driver } from './driver.js';
-import type { MemberNode } from './members-world.js';
-import type { SimNode } from './sim-node.js';
+import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.ts';
+import { DnsNameRegistry } from '../../../dns/name-registry.ts';
+import { ExpiryService } from '../../../features/membership/expiry-service.ts';
+import { Allocator } from '../../../ipam/allocator.ts';
+import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.ts';
+import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.ts';
+import { createIpamMembershipView } from '../../../workloads/addresses/address-service.ts';
+import { testEnv } from '../../support/env.ts';
+import { memberContext } from '../../support/member-context.ts';
+import type { Driver } from './driver.ts';
+import type { MemberNode } from './members-world.ts';
+import type { SimNode } from './sim-node.ts';
 
 const NAMES_TICK_MS = 500;
 const UNIVERSE: NumericIpv4Cidr = { address: 0x0a20_0000 as Ipv4, prefixLength: 12 };

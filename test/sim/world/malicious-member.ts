@@ -4,22 +4,22 @@
  * relays, which keep their original source. To add an attack, add an entry to FORGERS.
  */
 
-import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.js';
-import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
-import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { HostKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.ts';
+import { decodeIpamState, encodeIpamState } from '../../../ipam/peers/message-codec.ts';
+import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.ts';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { HostKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../../mesh/gossip-channel.js';
-import { encodeSignedRecords, signRecord } from '../../../mesh/records/signed-record.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
-import type { SimNetwork } from './sim-network.js';
-import type { SimNode } from './sim-node.js';
+} from '../../../mesh/gossip-channel.ts';
+import { encodeSignedRecords, signRecord } from '../../../mesh/records/signed-record.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.ts';
+import type { SimNetwork } from './sim-network.ts';
+import type { SimNode } from './sim-node.ts';
 
 const MAX_UINT64 = 2n ** 64n - 1n;
 const NOW_S = 1_700_000_000;

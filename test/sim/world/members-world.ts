@@ -1,18 +1,18 @@
 /** A simulated network with a password, whose hosts are admins, workers or legacy peers. */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { HostKey } from '../../../lib/core/crypto/host-key.js';
-import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { MembershipOptions } from '../../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import type { DialAction } from '../../../mesh/peer/dialer.js';
-import { networkPassword } from '../../support/members.js';
-import { converge, isFullMesh } from './expect.js';
-import type { SeededRandom } from './seeded-random.js';
-import { SimNetwork } from './sim-network.js';
-import type { SimNode, SimNodeOptions } from './sim-node.js';
-import type { SimHost } from './sim-world.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { HostKey } from '../../../lib/core/crypto/host-key.ts';
+import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { MembershipOptions } from '../../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import type { DialAction } from '../../../mesh/peer/dialer.ts';
+import { networkPassword } from '../../support/members.ts';
+import { converge, isFullMesh } from './expect.ts';
+import type { SeededRandom } from './seeded-random.ts';
+import { SimNetwork } from './sim-network.ts';
+import type { SimNode, SimNodeOptions } from './sim-node.ts';
+import type { SimHost } from './sim-world.ts';
 
 /** A router in a network with a password. */
 export type MemberNode = SimNode & { readonly members: NetworkMembership };

@@ -3,17 +3,17 @@
  * token and password that was ever removed, and forges or replays raw messages.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.js';
-import { SigningKey } from '../../../lib/core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../mesh/members/membership-messages.js';
-import type { AuthenticatedHost } from '../../../mesh/members/membership-types.js';
+} from '../../../mesh/members/membership-messages.ts';
+import type { AuthenticatedHost } from '../../../mesh/members/membership-types.ts';
 import {
   batchTrustRecords,
   type CaKeyLink,
@@ -22,11 +22,11 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
-import { claimCaKey } from '../../support/members.js';
-import type { CheckedHost, ModelToken } from './membership-host.js';
-import type { MembershipInvariants } from './membership-invariants.js';
-import type { SeededRandom } from './seeded-random.js';
+} from '../../../mesh/members/trust-record.ts';
+import { claimCaKey } from '../../support/members.ts';
+import type { CheckedHost, ModelToken } from './membership-host.ts';
+import type { MembershipInvariants } from './membership-invariants.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 const AUTHOR = 666 as PeerName;
 

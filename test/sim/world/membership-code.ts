@@ -1,8 +1,8 @@
 /** Loads the membership code for the checker, either unchanged or with a planted bug. */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { MembershipExchange } from '../../../mesh/members/membership-exchange.js';
-import { NetworkMembership } from '../../../mesh/members/network-membership.js';
+import { MembershipExchange } from '../../../mesh/members/membership-exchange.ts';
+import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 
 export interface MembershipCode {
   readonly NetworkMembership: typeof NetworkMembership;

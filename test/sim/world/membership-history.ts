@@ -11,27 +11,27 @@
  * Timers, legacy peers and the duplicate name check need the whole mesh (see members-world.ts).
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { HostKey } from '../../../lib/core/crypto/host-key.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { HostKey } from '../../../lib/core/crypto/host-key.ts';
 import {
   generateNetworkPassword,
   parseNetworkPassword,
-} from '../../../lib/core/crypto/network-password.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { MemberSummary } from '../../../mesh/members/membership-types.js';
+} from '../../../lib/core/crypto/network-password.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { MemberSummary } from '../../../mesh/members/membership-types.ts';
 import {
   batchTrustRecords,
   computeHostKeyId,
   decodeTrustRecordList,
   encodeTrustRecordList,
-} from '../../../mesh/members/trust-record.js';
-import { HostKeys } from './host-keys.js';
-import { MembershipAttacker } from './membership-attacker.js';
-import type { MembershipCode } from './membership-code.js';
-import { CheckedHost, type ModelToken } from './membership-host.js';
-import { MembershipInvariants } from './membership-invariants.js';
-import { SeededRandom } from './seeded-random.js';
+} from '../../../mesh/members/trust-record.ts';
+import { HostKeys } from './host-keys.ts';
+import { MembershipAttacker } from './membership-attacker.ts';
+import type { MembershipCode } from './membership-code.ts';
+import { CheckedHost, type ModelToken } from './membership-host.ts';
+import { MembershipInvariants } from './membership-invariants.ts';
+import { SeededRandom } from './seeded-random.ts';
 
 const STEPS = 120;
 const MAX_HOSTS = 8;

@@ -2,20 +2,20 @@
  * One host in the membership checker. It runs the real trust store and the real membership exchange
  * on encoded messages, and takes the place of the router that would restart it.
  */
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { HostKey } from '../../../lib/core/crypto/host-key.js';
-import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { MembershipExchange } from '../../../mesh/members/membership-exchange.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { HostKey } from '../../../lib/core/crypto/host-key.ts';
+import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { MembershipExchange } from '../../../mesh/members/membership-exchange.ts';
 import type {
   AuthenticatedHost,
   MembershipDeps,
   MembershipOptions,
-} from '../../../mesh/members/membership-types.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import type { SerialRange } from '../../../mesh/members/serial-ranges.js';
-import { computeHostKeyId } from '../../../mesh/members/trust-record.js';
-import type { MembershipCode } from './membership-code.js';
+} from '../../../mesh/members/membership-types.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import type { SerialRange } from '../../../mesh/members/serial-ranges.ts';
+import { computeHostKeyId } from '../../../mesh/members/trust-record.ts';
+import type { MembershipCode } from './membership-code.ts';
 
 /** A join token. Its epoch identifies the issuer. */
 export interface ModelToken {

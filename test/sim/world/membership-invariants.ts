@@ -1,15 +1,15 @@
 /** Tracks what really happened in a history, and checks each host's state against it. */
 import assert from 'node:assert/strict';
-import type { SignatureVerifier } from '../../../mesh/members/keyring.js';
-import { toSerialRange } from '../../../mesh/members/serial-ranges.js';
+import type { SignatureVerifier } from '../../../mesh/members/keyring.ts';
+import { toSerialRange } from '../../../mesh/members/serial-ranges.ts';
 import {
   type CaKeyLink,
   computeHostKeyId,
   isCaKeyLinkValid,
   type TrustEntry,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
-import type { CheckedHost } from './membership-host.js';
+} from '../../../mesh/members/trust-record.ts';
+import type { CheckedHost } from './membership-host.ts';
 
 export class MembershipInvariants {
   /** Every record that a host has stored, by ID. The attacker can replay them all. */

@@ -1,11 +1,11 @@
 /** Creates a `Mesh` state machine with default options and a stub overlay for tests. */
-import { silentLogger } from '../../../lib/core/log.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { Mesh } from '../../../mesh/mesh.js';
-import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.js';
-import type { OverlayTransport } from '../../../mesh/overlay-transport.js';
-import { membersOf } from '../../support/members.js';
-import { SeededRandom } from './seeded-random.js';
+import { silentLogger } from '../../../lib/core/log.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { Mesh } from '../../../mesh/mesh.ts';
+import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.ts';
+import type { OverlayTransport } from '../../../mesh/overlay-transport.ts';
+import { membersOf } from '../../support/members.ts';
+import { SeededRandom } from './seeded-random.ts';
 
 const noop = (): void => {};
 

@@ -2,18 +2,18 @@
  * A peer that completes the handshake with a simulated router, and then sends whatever the test
  * tells it to. It needs only the pre-shared key and a host key.
  */
-import type { HostKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { CONTROL_TAG } from '../../../mesh/control-message.js';
-import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.js';
+import type { HostKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { CONTROL_TAG } from '../../../mesh/control-message.ts';
+import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../mesh/members/membership-messages.js';
-import type { TrustRecord } from '../../../mesh/members/trust-record.js';
-import { ConnectionRig, type ConnectionRigOptions } from './connection-rig.js';
-import type { SimHost, SimWorld } from './sim-world.js';
+} from '../../../mesh/members/membership-messages.ts';
+import type { TrustRecord } from '../../../mesh/members/trust-record.ts';
+import { ConnectionRig, type ConnectionRigOptions } from './connection-rig.ts';
+import type { SimHost, SimWorld } from './sim-world.ts';
 
 export const RAW_PEER_IP = '10.0.66.6';
 export const RAW_PEER_ADDRESS = `${RAW_PEER_IP}:6783`;

@@ -2,8 +2,8 @@
  * Deterministic random number generator for simulations, based on the public-domain sfc32
  * algorithm.
  */
-import type { Random } from '../../../lib/core/random.js';
-import { SEED_OFFSET } from '../../support/seed.js';
+import type { Random } from '../../../lib/core/random.ts';
+import { SEED_OFFSET } from '../../support/seed.ts';
 
 export class SeededRandom implements Random {
   #a: number;

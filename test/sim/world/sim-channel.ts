@@ -2,10 +2,10 @@
  * A gossip channel for simulations. Its state is a grow-only set of words, and it records the
  * broadcasts and unicasts that it receives.
  */
-import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.js';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.ts';
 
 export class WordSetGossip implements GossipData {
   readonly words: ReadonlySet<string>;

@@ -5,17 +5,17 @@
  */
 
 import assert from 'node:assert/strict';
-import { type Ip, joinHostPort, parseEndpoint, parseIp } from '../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import type { DialAction } from '../../../mesh/peer/dialer.js';
-import { EventQueue } from './event-queue.js';
-import { HostKeys } from './host-keys.js';
-import type { SeededRandom } from './seeded-random.js';
-import { SimNode, type SimNodeOptions } from './sim-node.js';
-import { SimSocket } from './sim-socket.js';
-import type { SimHost, SimNetworkOptions, SimWorld } from './sim-world.js';
-import type { SlowLink } from './slow-link.js';
-import { Underlay } from './underlay.js';
+import { type Ip, joinHostPort, parseEndpoint, parseIp } from '../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import type { DialAction } from '../../../mesh/peer/dialer.ts';
+import { EventQueue } from './event-queue.ts';
+import { HostKeys } from './host-keys.ts';
+import type { SeededRandom } from './seeded-random.ts';
+import { SimNode, type SimNodeOptions } from './sim-node.ts';
+import { SimSocket } from './sim-socket.ts';
+import type { SimHost, SimNetworkOptions, SimWorld } from './sim-world.ts';
+import type { SlowLink } from './slow-link.ts';
+import { Underlay } from './underlay.ts';
 
 const DEFAULTS: SimNetworkOptions = {
   minLatencyMs: 1,

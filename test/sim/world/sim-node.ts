@@ -3,26 +3,26 @@
  * machines.ts for adding DNS and IPAM.
  */
 
-import type { Clock } from '../../../lib/core/clock.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import type { Mesh } from '../../../mesh/mesh.js';
-import type { MeshStatus } from '../../../mesh/mesh-status-types.js';
-import type { MeshAction } from '../../../mesh/mesh-types.js';
-import type { OverlayTransport } from '../../../mesh/overlay-transport.js';
-import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.js';
-import type { LocalIdentityProvenance } from '../../../mesh/peer/decide-identity-reset.js';
-import type { KnownPeer } from '../../../mesh/peer/known-neighbours.js';
-import type { PeerNameOwner } from '../../../mesh/peer/peer-name-conflict-resolver.js';
-import { showBytes, showValue } from '../../support/golden.js';
-import { membersOf } from '../../support/members.js';
-import { Driver, type DriverOptions } from './driver.js';
-import { type NewMeshOptions, newMesh } from './new-mesh.js';
-import { SimChannel } from './sim-channel.js';
-import { SimOverlay } from './sim-overlay.js';
-import type { SimHost, SimWire, SimWorld } from './sim-world.js';
+import type { Clock } from '../../../lib/core/clock.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import type { Mesh } from '../../../mesh/mesh.ts';
+import type { MeshStatus } from '../../../mesh/mesh-status-types.ts';
+import type { MeshAction } from '../../../mesh/mesh-types.ts';
+import type { OverlayTransport } from '../../../mesh/overlay-transport.ts';
+import type { ResolvedTarget } from '../../../mesh/peer/configured-peers.ts';
+import type { LocalIdentityProvenance } from '../../../mesh/peer/decide-identity-reset.ts';
+import type { KnownPeer } from '../../../mesh/peer/known-neighbours.ts';
+import type { PeerNameOwner } from '../../../mesh/peer/peer-name-conflict-resolver.ts';
+import { showBytes, showValue } from '../../support/golden.ts';
+import { membersOf } from '../../support/members.ts';
+import { Driver, type DriverOptions } from './driver.ts';
+import { type NewMeshOptions, newMesh } from './new-mesh.ts';
+import { SimChannel } from './sim-channel.ts';
+import { SimOverlay } from './sim-overlay.ts';
+import type { SimHost, SimWire, SimWorld } from './sim-world.ts';
 
 const EPOCH_MS = 1_700_000_000_000;
 

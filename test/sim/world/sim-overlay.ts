@@ -2,14 +2,14 @@
  * A simulated overlay that carries heartbeats but no frames. Heartbeats cross the simulated network
  * unless UDP is blocked, and are acknowledged over TCP, as in sleeve.
  */
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   ForwardingTables,
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.js';
-import type { SimWorld } from './sim-world.js';
+} from '../../../mesh/overlay-transport.ts';
+import type { SimWorld } from './sim-world.ts';
 
 const FAST_MS = 500;
 const SLOW_MS = 10_000;

@@ -3,7 +3,7 @@
  * random offsets. While the hosts cannot reach each other, data stays queued, as with TCP
  * retransmission.
  */
-import type { SimHost, SimWire, SimWorld } from './sim-world.js';
+import type { SimHost, SimWire, SimWorld } from './sim-world.ts';
 
 /** Retransmission interval while the peer is unreachable. */
 const RESEND_MS = 250;

@@ -10,10 +10,10 @@ import {
   writeU16,
   writeU32,
   writeU48,
-} from '../../../fastdp/packet/datagram-layout.js';
-import { DataPath } from './data-path.js';
-import type { SimNetwork } from './sim-network.js';
-import type { SimNode, SimNodeOptions } from './sim-node.js';
+} from '../../../fastdp/packet/datagram-layout.ts';
+import { DataPath } from './data-path.ts';
+import type { SimNetwork } from './sim-network.ts';
+import type { SimNode, SimNodeOptions } from './sim-node.ts';
 
 const ALL = 0xffff_ffff_ffff;
 const ARP = 0x0806;

@@ -1,10 +1,10 @@
 /** Interfaces shared by the components of the mesh simulation. */
 
-import type { Mesh } from '../../../mesh/mesh.js';
-import type { DialAction } from '../../../mesh/peer/dialer.js';
-import type { EventQueue } from './event-queue.js';
-import type { HostKeys } from './host-keys.js';
-import type { SeededRandom } from './seeded-random.js';
+import type { Mesh } from '../../../mesh/mesh.ts';
+import type { DialAction } from '../../../mesh/peer/dialer.ts';
+import type { EventQueue } from './event-queue.ts';
+import type { HostKeys } from './host-keys.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 export interface SimNetworkOptions {
   readonly minLatencyMs: number;

@@ -2,7 +2,7 @@
  * Simulates a bandwidth-limited link between one site and all other hosts. Excess traffic is
  * queued.
  */
-import type { EventQueue } from './event-queue.js';
+import type { EventQueue } from './event-queue.ts';
 
 /** Combined size of the Ethernet, IP and TCP headers. */
 const OVERHEAD_BYTES = 66;

@@ -3,20 +3,20 @@
  * supports fault injection.
  */
 
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { LinkStatus } from '../../../lib/core/protocol-status.js';
-import type { ConnectionStatus } from '../../../mesh/mesh-status-types.js';
-import { CIPHERS, type Cipher } from '../../../mesh/peer/negotiate-cipher.js';
-import { DataPath } from './data-path.js';
-import { MAC_A, MAC_B } from './frames.js';
-import { KernelPath } from './kernel-path.js';
-import type { SeededRandom } from './seeded-random.js';
-import { SimNetwork } from './sim-network.js';
-import type { SimNode } from './sim-node.js';
-import { arp, udp } from './two-planes.js';
-import type { Underlay } from './underlay.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { LinkStatus } from '../../../lib/core/protocol-status.ts';
+import type { ConnectionStatus } from '../../../mesh/mesh-status-types.ts';
+import { CIPHERS, type Cipher } from '../../../mesh/peer/negotiate-cipher.ts';
+import { DataPath } from './data-path.ts';
+import { MAC_A, MAC_B } from './frames.ts';
+import { KernelPath } from './kernel-path.ts';
+import type { SeededRandom } from './seeded-random.ts';
+import { SimNetwork } from './sim-network.ts';
+import type { SimNode } from './sim-node.ts';
+import { arp, udp } from './two-planes.ts';
+import type { Underlay } from './underlay.ts';
 
 const WORKLOAD_MTU = 1376;
 

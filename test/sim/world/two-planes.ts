@@ -1,7 +1,7 @@
 /** Test fixture with two connected data planes, and helpers that build workload frames. */
-import type { DataCipher } from '../../../mesh/overlay-transport.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from './data-planes.js';
-import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from './frames.js';
+import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from './data-planes.ts';
+import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from './frames.ts';
 
 export const ALL_CIPHERS: readonly DataCipher[] = ['none', 'nacl', 'aes-256-gcm'];
 export const KEY = new Uint8Array(32).fill(7);

@@ -3,13 +3,13 @@
  * NAT. `SimNetwork` simulates TCP.
  */
 
-import type { SendFailure } from '../../../fastdp/datagram-and-tap-ports.js';
-import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.js';
-import type { Ip } from '../../../lib/core/ip.js';
-import { SocketAddress } from '../../../lib/core/socket-address.js';
-import type { SentDatagram } from './data-planes.js';
-import type { EventQueue } from './event-queue.js';
-import type { SeededRandom } from './seeded-random.js';
+import type { SendFailure } from '../../../fastdp/datagram-and-tap-ports.ts';
+import { OUTER_HEADER_BYTES } from '../../../fastdp/packet/datagram-layout.ts';
+import type { Ip } from '../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../lib/core/socket-address.ts';
+import type { SentDatagram } from './data-planes.ts';
+import type { EventQueue } from './event-queue.ts';
+import type { SeededRandom } from './seeded-random.ts';
 
 const NEAR_MS = 0.1;
 const SPREAD_MS = 1;

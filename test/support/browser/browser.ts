@@ -7,8 +7,8 @@ import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import axe from 'axe-core';
 import { chromium, type Page } from 'playwright-core';
-import { assertDeclared } from '../../runner/declarations.js';
-import { generousTimeoutMs } from '../wait.js';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { generousTimeoutMs } from '../wait.ts';
 
 const TYPICAL_WAIT_MS = 30_000;
 

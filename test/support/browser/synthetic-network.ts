@@ -1,20 +1,20 @@
 /** Generates a synthetic router report and history for a fully meshed network of any size. */
 
-import type { DashboardHistorySource } from '../../../features/dashboard/http-routes.js';
-import type { HostClaims, SurveyedHost } from '../../../lib/api/host-survey.js';
+import type { DashboardHistorySource } from '../../../features/dashboard/http-routes.ts';
+import type { HostClaims, SurveyedHost } from '../../../lib/api/host-survey.ts';
 import {
   type HealthLevel,
   type HostConnectionHistory,
   type NetworkHistory,
   RTT_ENCODING,
-} from '../../../lib/api/network-overview.js';
-import { ByteWriter } from '../../../lib/core/bytes.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
-import { fake } from '../context.js';
-import { emptyReport } from '../fakes/reporter.js';
-import { composeContainer, dnsEntry } from '../fakes/workload-report.js';
-import { withProblems } from '../problems.js';
-import type { ServedReport } from '../served-report.js';
+} from '../../../lib/api/network-overview.ts';
+import { ByteWriter } from '../../../lib/core/bytes.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { fake } from '../context.ts';
+import { emptyReport } from '../fakes/reporter.ts';
+import { composeContainer, dnsEntry } from '../fakes/workload-report.ts';
+import { withProblems } from '../problems.ts';
+import type { ServedReport } from '../served-report.ts';
 
 /** Faults to simulate. Each value is a host index. */
 export interface SimulatedFaults {

@@ -10,15 +10,15 @@
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import type { Family, Ip } from '../../../lib/core/ip.js';
-import type { BackgroundProcess, Lab } from '../lab/lab.js';
-import { type RunOptions, type RunResult, run } from '../shell.js';
-import { waitFor } from '../wait.js';
-import { ControlPlane, type ControlPlaneHost } from './control-plane.js';
-import { buildImages } from './images.js';
-import { addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.js';
-import { ClusterNode } from './node.js';
-import { findProgram, type Programs, searchPath } from './programs.js';
+import type { Family, Ip } from '../../../lib/core/ip.ts';
+import type { BackgroundProcess, Lab } from '../lab/lab.ts';
+import { type RunOptions, type RunResult, run } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import { ControlPlane, type ControlPlaneHost } from './control-plane.ts';
+import { buildImages } from './images.ts';
+import { addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.ts';
+import { ClusterNode } from './node.ts';
+import { findProgram, type Programs, searchPath } from './programs.ts';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 export const CHART = join(projectRoot, 'deploy/kubernetes/chart');

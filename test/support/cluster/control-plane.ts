@@ -6,10 +6,10 @@
 import { cpSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parse } from 'yaml';
-import type { BackgroundProcess } from '../lab/lab.js';
-import type { RunResult } from '../shell.js';
-import { waitFor } from '../wait.js';
-import { ETCD_URL, initConfiguration, type KubeadmSettings, kubeProxyPatch } from './kubeadm.js';
+import type { BackgroundProcess } from '../lab/lab.ts';
+import type { RunResult } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import { ETCD_URL, initConfiguration, type KubeadmSettings, kubeProxyPatch } from './kubeadm.ts';
 
 const START_LIMIT_MS = 120_000;
 const CONFIG = '--config=/etc/kubernetes/kubeadm.yaml';

@@ -4,8 +4,8 @@
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Cluster } from './cluster.js';
-import { CLUSTER_DOMAIN } from './kubeadm.js';
+import type { Cluster } from './cluster.ts';
+import { CLUSTER_DOMAIN } from './kubeadm.ts';
 
 /** The image that `dns` in kubeadm's configuration selects. */
 export const COREDNS_IMAGE = 'lab.test/coredns:1';

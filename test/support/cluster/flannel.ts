@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs';
-import type { Cluster } from './cluster.js';
-import { BUSYBOX_IMAGE } from './images.js';
-import type { ClusterNode } from './node.js';
-import type { Programs } from './programs.js';
+import type { Cluster } from './cluster.ts';
+import { BUSYBOX_IMAGE } from './images.ts';
+import type { ClusterNode } from './node.ts';
+import type { Programs } from './programs.ts';
 
 const NAMESPACE = 'kube-flannel';
 const RBAC = 'rbac.authorization.k8s.io';

@@ -14,12 +14,12 @@ import {
 } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { debianMirror } from '../conda-forge.js';
-import { addProgram, buildImageTree } from '../lab/image-tree.js';
-import { inOuterNetwork } from '../outer-network.js';
-import { runOk, runSync } from '../shell.js';
-import { TOOL_CACHE } from '../tool-cache.js';
-import { findProgram, type Programs, REFERENCE_PLUGINS } from './programs.js';
+import { debianMirror } from '../conda-forge.ts';
+import { addProgram, buildImageTree } from '../lab/image-tree.ts';
+import { inOuterNetwork } from '../outer-network.ts';
+import { runOk, runSync } from '../shell.ts';
+import { TOOL_CACHE } from '../tool-cache.ts';
+import { findProgram, type Programs, REFERENCE_PLUGINS } from './programs.ts';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 

@@ -4,8 +4,8 @@
  */
 import { dirname } from 'node:path';
 import { stringify } from 'yaml';
-import { formatEndpoint, type Ip } from '../../../lib/core/ip.js';
-import { KUBE_PROXY_IMAGE } from './images.js';
+import { formatEndpoint, type Ip } from '../../../lib/core/ip.ts';
+import { KUBE_PROXY_IMAGE } from './images.ts';
 
 export const ETCD_URL = 'http://127.0.0.1:2379';
 export const CLUSTER_DOMAIN = 'cluster.local';

@@ -2,8 +2,8 @@
  * Address plan of a test cluster, which can be single-stack or dual-stack. The first IP family is
  * the primary one, used for `podIP` and for Services that don't request a family.
  */
-import type { Family, Ip } from '../../../lib/core/ip.js';
-import type { Lab } from '../lab/lab.js';
+import type { Family, Ip } from '../../../lib/core/ip.ts';
+import type { Lab } from '../lab/lab.ts';
 
 export interface ClusterNetwork {
   /** Prefix length of the nodes' LAN. */

@@ -14,15 +14,15 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
-import type { Ip } from '../../../lib/core/ip.js';
-import type { BackgroundProcess, Lab } from '../lab/lab.js';
-import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
-import { waitFor } from '../wait.js';
-import type { ControlPlane } from './control-plane.js';
-import { PAUSE_IMAGE } from './images.js';
-import { joinConfiguration, KUBE_PROXY_EDITS } from './kubeadm.js';
-import { GATEWAY_NUMBER, type Lan } from './networks.js';
-import { type Programs, REFERENCE_PLUGINS, searchPath } from './programs.js';
+import type { Ip } from '../../../lib/core/ip.ts';
+import type { BackgroundProcess, Lab } from '../lab/lab.ts';
+import { type RunOptions, type RunResult, run, runSync } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import type { ControlPlane } from './control-plane.ts';
+import { PAUSE_IMAGE } from './images.ts';
+import { joinConfiguration, KUBE_PROXY_EDITS } from './kubeadm.ts';
+import { GATEWAY_NUMBER, type Lan } from './networks.ts';
+import { type Programs, REFERENCE_PLUGINS, searchPath } from './programs.ts';
 
 export interface NodeOptions {
   readonly name: string;

@@ -5,9 +5,9 @@
  */
 import { copyFileSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import type { Cluster } from './cluster.js';
-import type { ClusterNode } from './node.js';
-import type { Programs } from './programs.js';
+import type { Cluster } from './cluster.ts';
+import type { ClusterNode } from './node.ts';
+import type { Programs } from './programs.ts';
 
 const CONFIGURATION = '20-other.conflist';
 const PORTMAP = { type: 'portmap', capabilities: { portMappings: true } };

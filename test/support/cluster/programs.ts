@@ -6,12 +6,12 @@
 import { accessSync, constants, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import type { TestContext } from 'node:test';
-import { assertDeclared } from '../../runner/declarations.js';
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { buildInGoModule, installFromCondaForge, installFromGoModule } from '../conda-forge.js';
-import { requireRealRoot } from '../requirements.js';
-import { runSync } from '../shell.js';
-import { projectRoot } from '../vectors.js';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { buildInGoModule, installFromCondaForge, installFromGoModule } from '../conda-forge.ts';
+import { requireRealRoot } from '../requirements.ts';
+import { runSync } from '../shell.ts';
+import { projectRoot } from '../vectors.ts';
 
 /**
  * Kubernetes version to install from conda-forge. Override it with, for example,

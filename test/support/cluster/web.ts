@@ -2,12 +2,12 @@
  * HTTP servers and clients for cluster tests. Each server responds with its name and the client's
  * address.
  */
-import { type Ip, parseIpOrNull } from '../../../lib/core/ip.js';
-import type { RunResult } from '../shell.js';
-import { waitFor } from '../wait.js';
-import { type Cluster, isReady, KUBECTL_INTERVAL_MS, type PodView } from './cluster.js';
-import { BUSYBOX_IMAGE } from './images.js';
-import type { ClusterNode } from './node.js';
+import { type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
+import type { RunResult } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import { type Cluster, isReady, KUBECTL_INTERVAL_MS, type PodView } from './cluster.ts';
+import { BUSYBOX_IMAGE } from './images.ts';
+import type { ClusterNode } from './node.ts';
 
 export const WEB_PORT = 8080;
 const LIMIT_MS = 120_000;

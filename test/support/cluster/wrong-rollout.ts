@@ -3,14 +3,14 @@
  * it back.
  */
 import assert from 'node:assert/strict';
-import { reportDuration } from '../durations.js';
-import { SAFETY_VIOLATION } from '../safety.js';
-import { PingStream } from '../traffic/ping-stream.js';
-import { holdFor, underLoad, waitFor } from '../wait.js';
-import { CHART, type Cluster, isReady, type PodView } from './cluster.js';
-import type { ClusterNode } from './node.js';
-import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from './web.js';
-import type { Misconfiguration, PodSpec } from './wrong-settings.js';
+import { reportDuration } from '../durations.ts';
+import { SAFETY_VIOLATION } from '../safety.ts';
+import { PingStream } from '../traffic/ping-stream.ts';
+import { holdFor, underLoad, waitFor } from '../wait.ts';
+import { CHART, type Cluster, isReady, type PodView } from './cluster.ts';
+import type { ClusterNode } from './node.ts';
+import { inPod, queryWebServer, readyPods, WEB_PORT, webPod } from './web.ts';
+import type { Misconfiguration, PodSpec } from './wrong-settings.ts';
 
 const LIMIT_MS = 180_000;
 /** How long to wait for a new pod to fail. A working pod would be ready by then. */

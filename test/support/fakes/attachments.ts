@@ -5,12 +5,12 @@
 import type {
   ExposedAddressInfo,
   WorkloadAttachmentInfo,
-} from '../../../lib/api/workload-endpoints.js';
-import { formatCidr } from '../../../lib/core/ip.js';
+} from '../../../lib/api/workload-endpoints.ts';
+import { formatCidr } from '../../../lib/core/ip.ts';
 import {
   type AttachOptions,
   parseAddressArguments,
-} from '../../../workloads/addresses/address-assigner.js';
+} from '../../../workloads/addresses/address-assigner.ts';
 
 /**
  * Parses address arguments as the router does, using `chosen` wherever the router would allocate.

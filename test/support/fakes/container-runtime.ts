@@ -13,18 +13,18 @@ import {
   type MessageInitShape,
   toBinary,
 } from '@bufbuild/protobuf';
-import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.js';
-import * as cri from '../../../features/kubernetes/runtime/generated/cri_pb.js';
-import * as nri from '../../../features/kubernetes/runtime/generated/nri_pb.js';
+import type { Sandbox } from '../../../features/kubernetes/runtime/cri-client.ts';
+import * as cri from '../../../features/kubernetes/runtime/generated/cri_pb.ts';
+import * as nri from '../../../features/kubernetes/runtime/generated/nri_pb.ts';
 import {
   RequestSchema,
   ResponseSchema,
-} from '../../../features/kubernetes/runtime/generated/ttrpc_pb.js';
+} from '../../../features/kubernetes/runtime/generated/ttrpc_pb.ts';
 import {
   encodeTtrpc,
   TtrpcMessageType,
   TtrpcReader,
-} from '../../../features/kubernetes/runtime/ttrpc-framing.js';
+} from '../../../features/kubernetes/runtime/ttrpc-framing.ts';
 
 const TO_PLUGIN = 1;
 const TO_RUNTIME = 2;

@@ -1,5 +1,5 @@
 /** Memory for a flow table that needs no file. */
-import { FLOW_TABLE_BYTES } from '../../../fastdp/gate/flow-table.js';
+import { FLOW_TABLE_BYTES } from '../../../fastdp/gate/flow-table.ts';
 
 /** @param limitBytes The offset beyond which nothing can be reserved. */
 export function createFlowMemory({ seed = 1, limitBytes = FLOW_TABLE_BYTES } = {}) {

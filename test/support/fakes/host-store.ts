@@ -1,10 +1,10 @@
 /** The host network's context, with its section of `state.json` in memory. */
 
-import type { HostDeps, HostNetworkContext } from '../../../host/linux/host-deps.js';
-import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
-import type { HostStore, StoredHostState } from '../../../host/state.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
-import { testContext } from '../context.js';
+import type { HostDeps, HostNetworkContext } from '../../../host/linux/host-deps.ts';
+import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.ts';
+import type { HostStore, StoredHostState } from '../../../host/state.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
+import { testContext } from '../context.ts';
 
 /** Returns a store that initially contains `exposures` and no external ports. */
 export function memoryHostStore(exposures: readonly ExposedAddressRecord[] | null): HostStore {

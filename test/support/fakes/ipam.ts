@@ -1,18 +1,18 @@
 /** Fake IP allocator for API tests. It allocates sequential addresses and records each call. */
 
-import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.ts';
 import type {
   AddressAllocationRequest,
   AddressClaim,
   AllocatedAddresses,
   GrantedAddress,
   IpamRequestOptions,
-} from '../../../ipam/io/ipam-client.js';
-import { cidrToHostRange, rangeContains } from '../../../ipam/space/address-range.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { Problem } from '../../../lib/core/problem.js';
+} from '../../../ipam/io/ipam-client.ts';
+import { cidrToHostRange, rangeContains } from '../../../ipam/space/address-range.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { type Cidr, formatCidr, type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, toIpv4, toIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
 
 export class FakeIpam {
   readonly defaultSubnet = parseCidr('10.32.0.0/12');

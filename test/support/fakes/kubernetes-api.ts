@@ -6,7 +6,7 @@
  */
 import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import { createServer as createTlsServer } from 'node:https';
-import { withNetns } from '../../../lib/sys/netns.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
 
 export interface StoredObject {
   readonly kind?: unknown;

@@ -2,11 +2,11 @@
  * Fake DNS service for API tests. It has a real name table, but no DNS server or container engine.
  */
 
-import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry.js';
-import type { DnsRecordData } from '../../../dns/record-data.js';
-import type { DnsStatusReport } from '../../../lib/api/status-report.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
-import { buildDnsReport } from '../../../workloads/names/dns-report.js';
+import { type DnsEntryFilter, DnsNameRegistry } from '../../../dns/name-registry.ts';
+import type { DnsRecordData } from '../../../dns/record-data.ts';
+import type { DnsStatusReport } from '../../../lib/api/status-report.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
+import { buildDnsReport } from '../../../workloads/names/dns-report.ts';
 
 const NOW_S = 1_795_380_805;
 

@@ -1,13 +1,13 @@
 /** Host dependencies whose nftables calls a test supplies. They do not touch the kernel. */
 
-import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
-import type { NftTool } from '../../../host/linux/nft-tool.js';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.js';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.js';
-import type { Reconciler } from '../../../host/reconciler/reconciler.js';
-import type { Env } from '../../../lib/core/env.js';
-import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
-import { fake } from '../context.js';
+import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.ts';
+import type { NftTool } from '../../../host/linux/nft-tool.ts';
+import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
+import type { Reconciler } from '../../../host/reconciler/reconciler.ts';
+import type { Env } from '../../../lib/core/env.ts';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { fake } from '../context.ts';
 
 /** Returns a host without links or sysctls, on which each nftables call succeeds by default. */
 export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {

@@ -2,23 +2,23 @@
  * Fakes for peer and membership commands, for testing the routes in router/peers/ without a mesh.
  */
 
-import type { JoinTokenLimits } from '../../../features/membership/join-token-registry.js';
-import type { PeerRemovalOptions } from '../../../ipam/allocator-types.js';
+import type { JoinTokenLimits } from '../../../features/membership/join-token-registry.ts';
+import type { PeerRemovalOptions } from '../../../ipam/allocator-types.ts';
 import type {
   JoinTokenReply,
   ListedJoinToken,
   RevokeJoinTokenReply,
-} from '../../../lib/api/join/join-endpoints.js';
+} from '../../../lib/api/join/join-endpoints.ts';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
-} from '../../../lib/api/membership-endpoints.js';
-import type { PingReply, PingTarget } from '../../../lib/api/probe-endpoints.js';
-import { errorText } from '../../../lib/core/errors.js';
-import { parseTargetAddress } from '../../../lib/core/peer-target-address.js';
-import type { PeerCommandHandlers } from '../../../router/peers/http-routes.js';
-import type { PeerRemovalResult } from '../../../router/peers/peer-commands.js';
-import type { FakeIpam } from './ipam.js';
+} from '../../../lib/api/membership-endpoints.ts';
+import type { PingReply, PingTarget } from '../../../lib/api/probe-endpoints.ts';
+import { errorText } from '../../../lib/core/errors.ts';
+import { parseTargetAddress } from '../../../lib/core/peer-target-address.ts';
+import type { PeerCommandHandlers } from '../../../router/peers/http-routes.ts';
+import type { PeerRemovalResult } from '../../../router/peers/peer-commands.ts';
+import type { FakeIpam } from './ipam.ts';
 
 /** Returns the error message for an invalid target, or null if it is valid. */
 function parseTarget(text: string): string | null {

@@ -1,10 +1,10 @@
 /** Fake reporter that serves a fixed report to the real status routes. */
 
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-import type { HealthProbeResult } from '../../../router/report/health-probe-handler.js';
-import type { ReportProvider } from '../../../router/report/http-routes.js';
-import type { ServedReport } from '../served-report.js';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
+import type { HealthProbeResult } from '../../../router/report/health-probe-handler.ts';
+import type { ReportProvider } from '../../../router/report/http-routes.ts';
+import type { ServedReport } from '../served-report.ts';
 
 export function emptyReport(): ServedReport {
   return {

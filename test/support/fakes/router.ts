@@ -1,40 +1,40 @@
 /** The real routes of all features, each backed by a fake, for tests that need a whole API. */
 
-import { createAllowRuleRoutes } from '../../../features/access/http-routes.js';
+import { createAllowRuleRoutes } from '../../../features/access/http-routes.ts';
 import {
   formatAllowRule,
   formatRuleFileLine,
   parseRule,
   parseRuleFile,
-} from '../../../features/access/rules/rule.js';
+} from '../../../features/access/rules/rule.ts';
 import {
   createDashboardRoutes,
   type DashboardHistorySource,
-} from '../../../features/dashboard/http-routes.js';
-import { createGatewayRoutes } from '../../../features/gateway/http-routes.js';
-import { parseRoutedNetwork } from '../../../features/gateway/route-record.js';
-import { createPolicyRoutes } from '../../../features/kubernetes/network-policy/index.js';
-import type { PolicyService } from '../../../features/kubernetes/network-policy/policy-service.js';
+} from '../../../features/dashboard/http-routes.ts';
+import { createGatewayRoutes } from '../../../features/gateway/http-routes.ts';
+import { parseRoutedNetwork } from '../../../features/gateway/route-record.ts';
+import { createPolicyRoutes } from '../../../features/kubernetes/network-policy/index.ts';
+import type { PolicyService } from '../../../features/kubernetes/network-policy/policy-service.ts';
 import {
   createJoinTokenRoutes,
   createMemberApiRoutes,
-} from '../../../features/membership/http-routes.js';
-import { createFirewallProbeRoutes } from '../../../host/http-routes.js';
-import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.js';
-import type { RunningSettings } from '../../../lib/api/settings-endpoint.js';
-import type { Route } from '../../../lib/core/http/io/route-helpers.js';
-import { createPeerApiRoutes } from '../../../router/peers/http-routes.js';
-import { createLifecycleRoutes } from '../../../router/process/http-routes.js';
-import { createEndpointResolver, createReportRoutes } from '../../../router/report/http-routes.js';
-import { createCniApiRoutes } from '../../../workloads/cni/http-routes.js';
-import type { FeatureContext } from '../../../workloads/context.js';
-import { createWorkloadApiRoutes } from '../../../workloads/http-routes.js';
-import { fake } from '../context.js';
-import { FakeAttachments } from './attachments.js';
-import type { FakeIpam } from './ipam.js';
-import type { FakeNames } from './names.js';
-import { FakeMembers, FakePeers } from './peers.js';
-import { FakeReporter } from './reporter.js';
+} from '../../../features/membership/http-routes.ts';
+import { createFirewallProbeRoutes } from '../../../host/http-routes.ts';
+import { EXIT_ROUTE } from '../../../lib/api/allow-and-route-endpoints.ts';
+import type { RunningSettings } from '../../../lib/api/settings-endpoint.ts';
+import type { Route } from '../../../lib/core/http/io/route-helpers.ts';
+import { createPeerApiRoutes } from '../../../router/peers/http-routes.ts';
+import { createLifecycleRoutes } from '../../../router/process/http-routes.ts';
+import { createEndpointResolver, createReportRoutes } from '../../../router/report/http-routes.ts';
+import { createCniApiRoutes } from '../../../workloads/cni/http-routes.ts';
+import type { FeatureContext } from '../../../workloads/context.ts';
+import { createWorkloadApiRoutes } from '../../../workloads/http-routes.ts';
+import { fake } from '../context.ts';
+import { FakeAttachments } from './attachments.ts';
+import type { FakeIpam } from './ipam.ts';
+import type { FakeNames } from './names.ts';
+import { FakeMembers, FakePeers } from './peers.ts';
+import { FakeReporter } from './reporter.ts';
 
 /** The settings of an unencrypted router that has never joined a network. */
 export const PLAIN_SETTINGS: RunningSettings = {

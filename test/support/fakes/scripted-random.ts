@@ -2,7 +2,7 @@
  * Deterministic random source that returns the ID and key of a recorded session, and then filler
  * bytes.
  */
-import type { Random } from '../../../lib/core/random.js';
+import type { Random } from '../../../lib/core/random.ts';
 
 const NOISE = 0x5a;
 

@@ -4,7 +4,7 @@
  * Worker threads, the wall clock and `node:timers/promises` are unaffected.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { TICK_MS } from '../../../lib/core/io/periodic-task.js';
+import { TICK_MS } from '../../../lib/core/io/periodic-task.ts';
 
 /** The I/O that a skip waits for, because it would otherwise seem to take seconds. */
 const SHORT_IO = ['ProcessWrap', 'FSReqPromise'];

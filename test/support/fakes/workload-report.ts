@@ -1,9 +1,9 @@
 /** Builds the parts of a report that describe workloads: container summaries and DNS entries. */
 import { createHash } from 'node:crypto';
-import type { ContainerReport } from '../../../lib/api/status-report.js';
-import { stripPrefixLength } from '../../../lib/core/ip.js';
-import { fake } from '../context.js';
-import type { ServedReport } from '../served-report.js';
+import type { ContainerReport } from '../../../lib/api/status-report.ts';
+import { stripPrefixLength } from '../../../lib/core/ip.ts';
+import { fake } from '../context.ts';
+import type { ServedReport } from '../served-report.ts';
 
 export const dnsEntry = (Origin: string, ContainerID: string, name: string, Address: string) => ({
   Hostname: `${name}.weave.local.`,

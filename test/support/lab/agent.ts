@@ -21,10 +21,10 @@ import { createHash, randomBytes } from 'node:crypto';
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
-import { garbageInput, seededBytes } from '../traffic/garbage.js';
-import { listen, stream } from '../traffic/group-stream.js';
-import { sendNumbers, watchOrder } from '../traffic/udp-order.js';
-import { echo, sizes } from '../traffic/udp-sizes.js';
+import { garbageInput, seededBytes } from '../traffic/garbage.ts';
+import { listen, stream } from '../traffic/group-stream.ts';
+import { sendNumbers, watchOrder } from '../traffic/udp-order.ts';
+import { echo, sizes } from '../traffic/udp-sizes.ts';
 
 const CHUNK_BYTES = 1024 * 1024;
 /** Connections are retried, because the receiver or the overlay path may not be ready yet. */
@@ -216,13 +216,13 @@ const verbs: Readonly<Record<string, () => Promise<void>>> = {
   sizes: () => sizes(text(0), number(1), { from: number(2), to: number(3), step: number(4) }),
   groups: async () => {
     // Imported lazily, because most commands don't need the native system call bindings.
-    const { exchangeGroups } = await import('../traffic/udp-groups.js');
+    const { exchangeGroups } = await import('../traffic/udp-groups.ts');
     print(await exchangeGroups(text(0), number(1)));
   },
   knock: () => knock(text(0), number(1), number(2), number(3)),
   garbage: () => garbage(text(0), number(1), number(2), number(3)),
   segments: async () => {
-    const { sendLargeFrames } = await import('../traffic/large-frames.js');
+    const { sendLargeFrames } = await import('../traffic/large-frames.ts');
     print({ sent: sendLargeFrames(text(0), text(1), number(2), number(3)) });
   },
 };

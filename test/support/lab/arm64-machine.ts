@@ -10,11 +10,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import type { TestContext } from 'node:test';
-import { errorText } from '../../../lib/core/errors.js';
-import { type RunResult, runOk } from '../shell.js';
-import { TOOL_CACHE } from '../tool-cache.js';
-import { waitFor } from '../wait.js';
-import { provideTree, treeScript } from './machine.js';
+import { errorText } from '../../../lib/core/errors.ts';
+import { type RunResult, runOk } from '../shell.ts';
+import { TOOL_CACHE } from '../tool-cache.ts';
+import { waitFor } from '../wait.ts';
+import { provideTree, treeScript } from './machine.ts';
 
 const ARM64_ADDRESS = '192.0.2.64';
 const SHELL_PORT = 23;

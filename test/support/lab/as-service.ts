@@ -8,8 +8,8 @@ import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
-import { declareCFunction } from '../../../lib/sys/libc.js';
-import { projectRoot } from '../vectors.js';
+import { declareCFunction } from '../../../lib/sys/libc.ts';
+import { projectRoot } from '../vectors.ts';
 
 const ALLOW = 0x7fff_0000;
 const refuse = (errno: number): number => 0x0005_0000 | errno;

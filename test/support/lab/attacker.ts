@@ -6,22 +6,22 @@
 import { readFileSync } from 'node:fs';
 import type { Socket } from 'node:net';
 import { join } from 'node:path';
-import { StateFileName } from '../../../lib/api/host-resource-names.js';
-import { readHostKey } from '../../../lib/api/join/io/host-key-file.js';
-import { encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.js';
-import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../lib/core/crypto/host-key.js';
-import { CA_SEED_BYTES } from '../../../lib/core/crypto/network-password.js';
-import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
-import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.js';
+import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import { readHostKey } from '../../../lib/api/join/io/host-key-file.ts';
+import { encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import { CA_SEED_BYTES } from '../../../lib/core/crypto/network-password.ts';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
+import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipHello,
   type MembershipMessage,
-} from '../../../mesh/members/membership-messages.js';
-import type { StoredMembershipState } from '../../../mesh/members/membership-types.js';
+} from '../../../mesh/members/membership-messages.ts';
+import type { StoredMembershipState } from '../../../mesh/members/membership-types.ts';
 import {
   decodeTrustRecord,
   encodeTrustRecordList,
@@ -29,11 +29,11 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../mesh/members/trust-record.js';
-import { Connection, type ConnectionOptions } from '../../../mesh/peer/connection.js';
-import { NamespaceSockets } from '../traffic/station.js';
-import { waitFor } from '../wait.js';
-import type { Host } from './host.js';
+} from '../../../mesh/members/trust-record.ts';
+import { Connection, type ConnectionOptions } from '../../../mesh/peer/connection.ts';
+import { NamespaceSockets } from '../traffic/station.ts';
+import { waitFor } from '../wait.ts';
+import type { Host } from './host.ts';
 
 const PORT = 6783;
 const REPLY_DEADLINE_MS = 10_000;

@@ -1,10 +1,10 @@
 /** Hosts on which Weave Net has never been installed or configured, as with a fresh clone. */
 import { join } from 'node:path';
-import { projectRoot } from '../vectors.js';
-import type { Lab } from './lab.js';
-import { switchedHosts } from './topologies.js';
-import { NEAR } from './underlay.js';
-import { WholeHost } from './whole-host.js';
+import { projectRoot } from '../vectors.ts';
+import type { Lab } from './lab.ts';
+import { switchedHosts } from './topologies.ts';
+import { NEAR } from './underlay.ts';
+import { WholeHost } from './whole-host.ts';
 
 /** What `npm start` and `npm stop` run once the clone is built. */
 export const NPM_START = `${process.execPath} ${join(projectRoot, 'dist/scripts/start.js')}`;

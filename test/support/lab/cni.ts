@@ -3,9 +3,9 @@
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { assertDeclared } from '../../runner/declarations.js';
-import { run } from '../shell.js';
-import type { Host } from './host.js';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { run } from '../shell.ts';
+import type { Host } from './host.ts';
 
 const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 export const WEAVE_NET = join(distRoot, 'workloads/cni/plugin/weave-net.cjs');

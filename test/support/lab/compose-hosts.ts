@@ -3,16 +3,16 @@ import assert from 'node:assert/strict';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import type { Problem } from '../../../lib/core/problem.js';
-import { installFromCondaForge } from '../conda-forge.js';
-import { projectRoot } from '../vectors.js';
-import { waitFor } from '../wait.js';
-import { requireDocker } from './docker.js';
-import type { Lab } from './lab.js';
-import { packStandInImages, type StandInImage } from './stand-in-images.js';
-import { switchedHosts } from './topologies.js';
-import { NEAR } from './underlay.js';
-import { WholeHost } from './whole-host.js';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { installFromCondaForge } from '../conda-forge.ts';
+import { projectRoot } from '../vectors.ts';
+import { waitFor } from '../wait.ts';
+import { requireDocker } from './docker.ts';
+import type { Lab } from './lab.ts';
+import { packStandInImages, type StandInImage } from './stand-in-images.ts';
+import { switchedHosts } from './topologies.ts';
+import { NEAR } from './underlay.ts';
+import { WholeHost } from './whole-host.ts';
 
 const SOON_MS = 20_000;
 

@@ -3,8 +3,8 @@
  * gives the test everything that NET_ADMIN and NET_RAW would give the container.
  */
 import assert from 'node:assert/strict';
-import { inspect } from './compose-hosts.js';
-import type { WholeHost } from './whole-host.js';
+import { inspect } from './compose-hosts.ts';
+import type { WholeHost } from './whole-host.ts';
 
 /** The UDP port of the datagrams that `countProbes` counts. */
 export const PROBE_PORT = 9;

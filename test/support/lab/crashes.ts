@@ -3,7 +3,7 @@
  * assertion notices, so a crash fails the test file directly.
  */
 import { spawnSync } from 'node:child_process';
-import { SAFETY_VIOLATION } from '../safety.js';
+import { SAFETY_VIOLATION } from '../safety.ts';
 
 /** The signals that end a faulty process. Tests stop routers with other signals. */
 export const CRASH_SIGNALS = ['SIGSEGV', 'SIGBUS', 'SIGILL', 'SIGTRAP', 'SIGABRT', 'SIGSYS'];

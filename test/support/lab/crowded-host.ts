@@ -9,12 +9,12 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { assertDeclared } from '../../runner/declarations.js';
-import { runOk } from '../shell.js';
-import { waitFor } from '../wait.js';
-import { installCompose, requireCompose } from './compose-hosts.js';
-import type { Host } from './host.js';
-import type { Lab } from './lab.js';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { runOk } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import { installCompose, requireCompose } from './compose-hosts.ts';
+import type { Host } from './host.ts';
+import type { Lab } from './lab.ts';
 import {
   formatProbe,
   listNeighbourProbes,
@@ -24,10 +24,10 @@ import {
   type NeighbourHost,
   type NeighbourProbe,
   PROVIDER_NUMBER,
-} from './neighbours.js';
-import { Internet } from './sites.js';
-import { buildTailscale } from './tailscale.js';
-import { WholeHost } from './whole-host.js';
+} from './neighbours.ts';
+import { Internet } from './sites.ts';
+import { buildTailscale } from './tailscale.ts';
+import { WholeHost } from './whole-host.ts';
 
 /** The time that a VPN may need to find its path after it starts. */
 const START_MS = 15_000;

@@ -1,7 +1,7 @@
 /** Commands that run real DHCP clients for test VMs, each with its own state files. */
 import { chmodSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Lab } from './lab.js';
+import type { Lab } from './lab.ts';
 
 /**
  * Hook script that applies a lease like Debian's scripts do, without modifying the test machine's

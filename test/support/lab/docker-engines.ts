@@ -1,9 +1,9 @@
 /** Selects the Docker engine that a test runs, and installs it on first use. */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildContainerd } from '../cluster/programs.js';
-import { installFromCondaForge, installFromDebian, installFromGoModule } from '../conda-forge.js';
-import { runSync } from '../shell.js';
+import { buildContainerd } from '../cluster/programs.ts';
+import { installFromCondaForge, installFromDebian, installFromGoModule } from '../conda-forge.ts';
+import { runSync } from '../shell.ts';
 
 /** `system` is the installed engine, and `26` is Debian 13's. The others are the current release. */
 export const ENGINE_NAMES = ['system', '26', '29', '29-nftables'] as const;

@@ -20,20 +20,20 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { assertDeclared } from '../../runner/declarations.js';
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { requireRealRoot } from '../requirements.js';
-import { type RunResult, run, runSync } from '../shell.js';
-import { waitFor } from '../wait.js';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { requireRealRoot } from '../requirements.ts';
+import { type RunResult, run, runSync } from '../shell.ts';
+import { waitFor } from '../wait.ts';
 import {
   defaultEngineName,
   describeEngine,
   type EngineName,
   findEngine,
   getEngine,
-} from './docker-engines.js';
-import type { Host } from './host.js';
-import type { BackgroundProcess } from './lab.js';
+} from './docker-engines.ts';
+import type { Host } from './host.ts';
+import type { BackgroundProcess } from './lab.ts';
 
 export const IMAGE = 'weave-test-busybox';
 /** Must be statically linked, because the image contains no libraries. */

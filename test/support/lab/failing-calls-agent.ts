@@ -10,18 +10,18 @@ import { syncBuiltinESMExports } from 'node:module';
 import { createServer } from 'node:net';
 import { constants, hostname } from 'node:os';
 import { inspect } from 'node:util';
-import { systemClock } from '../../../lib/core/clock.js';
-import { SysError } from '../../../lib/core/errors.js';
-import { HealthTracker } from '../../../lib/core/health-tracker.js';
-import { TICK_MS } from '../../../lib/core/io/periodic-task.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { readEarlierNetwork } from '../../../router/options/earlier-network.js';
-import { readLocalFile } from '../../../router/options/read-local-file.js';
-import { parseStartupAction } from '../../../router/options/router-config.js';
-import { createLogger } from '../../../router/process/create-logger.js';
-import { Router } from '../../../router/router.js';
-import { type RouterInstance, startInstance } from '../../../router/router-instance.js';
-import { installSkippingClock } from '../fakes/skipping-clock.js';
+import { systemClock } from '../../../lib/core/clock.ts';
+import { SysError } from '../../../lib/core/errors.ts';
+import { HealthTracker } from '../../../lib/core/health-tracker.ts';
+import { TICK_MS } from '../../../lib/core/io/periodic-task.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { readEarlierNetwork } from '../../../router/options/earlier-network.ts';
+import { readLocalFile } from '../../../router/options/read-local-file.ts';
+import { parseStartupAction } from '../../../router/options/router-config.ts';
+import { createLogger } from '../../../router/process/create-logger.ts';
+import { Router } from '../../../router/router.ts';
+import { type RouterInstance, startInstance } from '../../../router/router-instance.ts';
+import { installSkippingClock } from '../fakes/skipping-clock.ts';
 
 export interface CallFault {
   /** The start of the call sites that fail: a whole site, a method, or nothing for all of them. */

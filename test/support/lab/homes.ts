@@ -9,9 +9,9 @@
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Host } from './host.js';
-import type { Lab } from './lab.js';
-import { Internet, type Site, type SiteKind } from './sites.js';
+import type { Host } from './host.ts';
+import type { Lab } from './lab.ts';
+import { Internet, type Site, type SiteKind } from './sites.ts';
 
 export type NatType = Exclude<SiteKind, 'cloud'>;
 export type Home = Site;

@@ -14,7 +14,7 @@ import {
 } from 'node:fs';
 import { basename, dirname, join, relative } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.js';
+import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.ts';
 
 const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');

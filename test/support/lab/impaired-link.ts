@@ -2,13 +2,13 @@
 import { existsSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { setTxChecksumOffload } from '../../../lib/sys/ethernet/ethtool.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { waitFor } from '../wait.js';
-import type { Impairments } from './impairments.js';
-import type { Lab } from './lab.js';
+import { setTxChecksumOffload } from '../../../lib/sys/ethernet/ethtool.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { waitFor } from '../wait.ts';
+import type { Impairments } from './impairments.ts';
+import type { Lab } from './lab.ts';
 
-const EMULATOR = fileURLToPath(new URL('./link-emulator.js', import.meta.url));
+const EMULATOR = fileURLToPath(new URL('./link-emulator.ts', import.meta.url));
 
 export interface ImpairedLink {
   /** Replaces the link's impairments, and resolves once they are in effect. */

@@ -11,9 +11,9 @@ import {
   TCP_PSH,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
-} from '../../../fastdp/io/offload/vnet-header.js';
-import { foldChecksum, onesComplementSum } from '../../../fastdp/packet/checksum.js';
-import { SeededNumbers } from '../traffic/garbage.js';
+} from '../../../fastdp/io/offload/vnet-header.ts';
+import { foldChecksum, onesComplementSum } from '../../../fastdp/packet/checksum.ts';
+import { SeededNumbers } from '../traffic/garbage.ts';
 
 /** The faults of a link. Each one applies to both directions, and defaults to zero. */
 export interface Impairments {

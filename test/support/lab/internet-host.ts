@@ -1,6 +1,6 @@
 /** Builds hosts whose default route leads to a namespace that stands for the Internet. */
-import { Host } from './host.js';
-import type { Lab } from './lab.js';
+import { Host } from './host.ts';
+import type { Lab } from './lab.ts';
 
 /** Creates a dual-stack host that does not forward. Only host 1 has a private IPv4 address. */
 export function createInternetHost(lab: Lab, internet: string, index: number): Host {

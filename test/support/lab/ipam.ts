@@ -1,11 +1,11 @@
 /** IPAM helpers for lab tests, mostly using the HTTP endpoints that Weave Net 2 also provides. */
 
 import assert from 'node:assert/strict';
-import { errorCode } from '../../../lib/core/errors.js';
-import { formatProblem, type Problem } from '../../../lib/core/problem.js';
-import { SAFETY_VIOLATION } from '../safety.js';
-import { FINE_INTERVAL_MS, waitFor } from '../wait.js';
-import type { Host } from './host.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
+import { SAFETY_VIOLATION } from '../safety.ts';
+import { FINE_INTERVAL_MS, waitFor } from '../wait.ts';
+import type { Host } from './host.ts';
 
 const LATE_TIMEOUT_MS = 60_000;
 const LOAD_TIMEOUT_MS = 5 * 60_000;

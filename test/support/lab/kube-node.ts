@@ -1,9 +1,9 @@
 /** Runs the DaemonSet container's entry point on a lab host. */
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { projectRoot } from '../vectors.js';
-import type { Host } from './host.js';
-import type { BackgroundProcess } from './lab.js';
+import { projectRoot } from '../vectors.ts';
+import type { Host } from './host.ts';
+import type { BackgroundProcess } from './lab.ts';
 
 const START_NODE = join(projectRoot, 'deploy/kubernetes/home/start-node.sh');
 /** Directory in which the build links `weaver` and `weave`. */
@@ -16,8 +16,8 @@ const PROGRAMS = join(projectRoot, 'node_modules/.bin');
 const OWN_FOLDERS = `mount --bind "$1" /var/lib && mount --rbind /run/netns "$2/netns" &&
   mount --rbind "$2" /run && shift 2 && exec "$@"`;
 
-import type { KubernetesApi } from '../fakes/kubernetes-api.js';
-import { waitFor } from '../wait.js';
+import type { KubernetesApi } from '../fakes/kubernetes-api.ts';
+import { waitFor } from '../wait.ts';
 
 export const KUBE_PASSWORD = 'secret-of-the-node-test';
 

@@ -15,9 +15,9 @@ import {
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
-import { CRASH_SIGNALS, reportCrash, reportLoggedCrashes } from './crashes.js';
-import { buildSysctlCommand, INHERITED_SYSCTLS } from './stock-sysctls.js';
+import { type RunOptions, type RunResult, run, runSync } from '../shell.ts';
+import { CRASH_SIGNALS, reportCrash, reportLoggedCrashes } from './crashes.ts';
+import { buildSysctlCommand, INHERITED_SYSCTLS } from './stock-sysctls.ts';
 
 const NETNS_FOLDER = '/run/netns';
 const LEFTOVER = /^wt(\d+)-/;

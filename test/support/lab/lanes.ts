@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
-import { DEFAULT_MTU, MAX_LANES } from '../../../lib/core/limits.js';
-import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.js';
-import { runSync } from '../shell.js';
-import { waitFor } from '../wait.js';
-import { ESTABLISH_DEADLINE_MS, type Host } from './host.js';
-import { Workload } from './workload.js';
+import { DEFAULT_MTU, MAX_LANES } from '../../../lib/core/limits.ts';
+import { DEFAULT_MESH_PORT, getLaneUdpPort } from '../../../lib/core/mesh-ports.ts';
+import { runSync } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import { ESTABLISH_DEADLINE_MS, type Host } from './host.ts';
+import { Workload } from './workload.ts';
 
 const PORTS = Array.from({ length: MAX_LANES + 1 }, (_, lane) =>
   lane === 0 ? DEFAULT_MESH_PORT : getLaneUdpPort(DEFAULT_MESH_PORT, lane),

@@ -7,12 +7,12 @@
  *   node link-emulator.js NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs';
-import { requestShortTimeSlice, setThreadNice } from '../../../lib/sys/cpu-scheduling.js';
-import { Tap } from '../../../lib/sys/ethernet/tap.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { PollSet } from '../../../lib/sys/poll.js';
-import { ImpairedDirection, type Impairments } from './impairments.js';
+import { requestShortTimeSlice, setThreadNice } from '../../../lib/sys/cpu-scheduling.ts';
+import { Tap } from '../../../lib/sys/ethernet/tap.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { PollSet } from '../../../lib/sys/poll.ts';
+import { ImpairedDirection, type Impairments } from './impairments.ts';
 
 /** Maximum number of frames that are read in one direction before the other direction is served. */
 const BURST = 16;

@@ -2,8 +2,8 @@
  * Installs a seccomp filter on all current and future threads of this process.
  * Source: seccomp(2), "The sock_fprog structure".
  */
-import { checkSyscall, declareCFunction } from '../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { checkSyscall, declareCFunction } from '../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
 
 const SECCOMP_CALL = process.arch === 'arm64' ? 277 : 317;
 const SET_MODE_FILTER = 1;

@@ -8,14 +8,14 @@ import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmdirSync } from 'nod
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { debianMirror } from '../conda-forge.js';
-import { inOuterNetwork } from '../outer-network.js';
-import { type RunResult, run, runOk, runSync } from '../shell.js';
-import { TOOL_CACHE } from '../tool-cache.js';
-import { projectRoot } from '../vectors.js';
-import { waitFor } from '../wait.js';
-import { CRASH_LOG_PATTERN, reportCrash } from './crashes.js';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { debianMirror } from '../conda-forge.ts';
+import { inOuterNetwork } from '../outer-network.ts';
+import { type RunResult, run, runOk, runSync } from '../shell.ts';
+import { TOOL_CACHE } from '../tool-cache.ts';
+import { projectRoot } from '../vectors.ts';
+import { waitFor } from '../wait.ts';
+import { CRASH_LOG_PATTERN, reportCrash } from './crashes.ts';
 
 /** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
 const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';

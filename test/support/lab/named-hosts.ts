@@ -2,15 +2,15 @@
  * Starts hosts with overlay addresses and DNS names, and attaches workloads whose sockets live in
  * the test process.
  */
-import type { AllowRuleChangeReply } from '../../../lib/api/allow-and-route-endpoints.js';
-import { startMesh } from '../e2e.js';
-import { runSync } from '../shell.js';
-import { NamespaceSockets } from '../traffic/station.js';
-import { waitFor } from '../wait.js';
-import type { Host, RouterOptions } from './host.js';
-import type { Lab } from './lab.js';
-import { NEAR_SUBNETS } from './underlay.js';
-import { Workload } from './workload.js';
+import type { AllowRuleChangeReply } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { startMesh } from '../e2e.ts';
+import { runSync } from '../shell.ts';
+import { NamespaceSockets } from '../traffic/station.ts';
+import { waitFor } from '../wait.ts';
+import type { Host, RouterOptions } from './host.ts';
+import type { Lab } from './lab.ts';
+import { NEAR_SUBNETS } from './underlay.ts';
+import { Workload } from './workload.ts';
 
 export const NAMED_ARGS = ['--ipalloc-range', '10.36.0.0/24', '--no-expose=false'];
 

@@ -3,8 +3,8 @@
  * chaos test share this list.
  */
 import { join } from 'node:path';
-import { projectRoot } from '../vectors.js';
-import { secondsUnderLoad } from '../wait.js';
+import { projectRoot } from '../vectors.ts';
+import { secondsUnderLoad } from '../wait.ts';
 
 export const NEIGHBOURS_SCRIPT = join(projectRoot, 'test/support/lab/neighbours.sh');
 /** The number of the machine at the other end of both VPNs. */

@@ -3,7 +3,7 @@
  * duration.
  */
 import { stripVTControlCharacters } from 'node:util';
-import type { Machine } from './machine.js';
+import type { Machine } from './machine.ts';
 
 export class Newcomer {
   readonly #lines: string[] = [];

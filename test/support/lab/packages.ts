@@ -7,10 +7,10 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'n
 import { arch, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { inOuterNetwork } from '../outer-network.js';
-import { requireTool, requireTun } from '../requirements.js';
-import { run, runOk } from '../shell.js';
-import { projectRoot } from '../vectors.js';
+import { inOuterNetwork } from '../outer-network.ts';
+import { requireTool, requireTun } from '../requirements.ts';
+import { run, runOk } from '../shell.ts';
+import { projectRoot } from '../vectors.ts';
 
 const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
 const BUILD_TIMEOUT_MS = 300_000;

@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import { DEFAULT_SOCKET_PATH } from '../../../lib/api/host-resource-names.js';
-import { PLACEMENT_ENDPOINT, type PlacementRequest } from '../../../lib/api/placement-endpoints.js';
-import { sh } from '../../../lib/core/shell.js';
-import { waitFor } from '../wait.js';
-import { inspect } from './compose-hosts.js';
-import type { WholeHost } from './whole-host.js';
+import { DEFAULT_SOCKET_PATH } from '../../../lib/api/host-resource-names.ts';
+import { PLACEMENT_ENDPOINT, type PlacementRequest } from '../../../lib/api/placement-endpoints.ts';
+import { sh } from '../../../lib/core/shell.ts';
+import { waitFor } from '../wait.ts';
+import { inspect } from './compose-hosts.ts';
+import type { WholeHost } from './whole-host.ts';
 
 const SOON_MS = 20_000;
 const PROJECT = 'docker';

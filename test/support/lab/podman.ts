@@ -18,12 +18,12 @@ import type { TestContext } from 'node:test';
 import {
   type CniInstallDirectories,
   installCniPlugin,
-} from '../../../cli/io/install-cni-plugin.js';
-import { assertDeclared } from '../../runner/declarations.js';
-import { requireRealRoot } from '../requirements.js';
-import { type RunResult, run } from '../shell.js';
-import { waitFor } from '../wait.js';
-import type { Host } from './host.js';
+} from '../../../cli/io/install-cni-plugin.ts';
+import { assertDeclared } from '../../runner/declarations.ts';
+import { requireRealRoot } from '../requirements.ts';
+import { type RunResult, run } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import type { Host } from './host.ts';
 
 const NETWORK = 'weave';
 /** Top-level directories that are symlinks on a merged-/usr system. */

@@ -2,10 +2,10 @@
 import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { inOuterNetwork } from '../outer-network.js';
-import { run, runOk } from '../shell.js';
-import { TOOL_CACHE } from '../tool-cache.js';
-import { projectRoot } from '../vectors.js';
+import { inOuterNetwork } from '../outer-network.ts';
+import { run, runOk } from '../shell.ts';
+import { TOOL_CACHE } from '../tool-cache.ts';
+import { projectRoot } from '../vectors.ts';
 
 const BUILD_MS = 600_000;
 const GIT = ['git', '-C', projectRoot];

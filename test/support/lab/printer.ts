@@ -1,7 +1,7 @@
 /** Creates a LAN with a printer, for the tests of `weave route`. */
-import { NamespaceSockets } from '../traffic/station.js';
-import type { Host } from './host.js';
-import type { Lab } from './lab.js';
+import { NamespaceSockets } from '../traffic/station.ts';
+import type { Host } from './host.ts';
+import type { Lab } from './lab.ts';
 
 export const LAN = '192.168.1.0/24';
 export const PRINTER = '192.168.1.9';

@@ -3,11 +3,11 @@
  *
  *   client ── wan ── [host2, the server] ── switch ── [host1, the home] ── default route
  */
-import { PASSWORD } from '../e2e.js';
-import type { Host } from './host.js';
-import type { Lab } from './lab.js';
-import { startNamed } from './named-hosts.js';
-import { switchedHosts } from './topologies.js';
+import { PASSWORD } from '../e2e.ts';
+import type { Host } from './host.ts';
+import type { Lab } from './lab.ts';
+import { startNamed } from './named-hosts.ts';
+import { switchedHosts } from './topologies.ts';
 
 export const SERVER_ADDRESSES = { 4: '203.0.113.1', 6: '2001:db8:7::1' };
 export const CLIENT_ADDRESSES = { 4: '203.0.113.7', 6: '2001:db8:7::7' };

@@ -2,9 +2,9 @@
  * Runs a Weave Net 2 router in a lab, for interoperability tests and benchmarks. The user must
  * supply the binary.
  */
-import { reportEvidence } from '../../runner/preload-protocol.js';
-import { runSync } from '../shell.js';
-import type { RouterKind } from './host.js';
+import { reportEvidence } from '../../runner/preload-protocol.ts';
+import { runSync } from '../shell.ts';
+import type { RouterKind } from './host.ts';
 
 /** Environment variable that holds the path of the Weave Net 2 `weaver` binary. */
 export const REAL_ROUTER_VARIABLE = 'WEAVE_REAL_ROUTER';

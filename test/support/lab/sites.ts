@@ -8,11 +8,11 @@
  * Hosts are numbered in the order of their creation, and a site has the number of its first host.
  */
 import { join } from 'node:path';
-import { runSync } from '../shell.js';
-import { projectRoot } from '../vectors.js';
-import { Host } from './host.js';
-import { addImpairedLink } from './impaired-link.js';
-import type { Lab } from './lab.js';
+import { runSync } from '../shell.ts';
+import { projectRoot } from '../vectors.ts';
+import { Host } from './host.ts';
+import { addImpairedLink } from './impaired-link.ts';
+import type { Lab } from './lab.ts';
 
 export type SiteKind = 'lenient' | 'strict' | 'open' | 'server' | 'random' | 'cgnat' | 'cloud';
 

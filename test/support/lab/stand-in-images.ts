@@ -5,8 +5,8 @@
  */
 import { cpSync, mkdirSync, realpathSync, symlinkSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { runSync } from '../shell.js';
-import { addProgram } from './image-tree.js';
+import { runSync } from '../shell.ts';
+import { addProgram } from './image-tree.ts';
 
 /** Each image's main program, its Dockerfile instructions, and the function that adds its files. */
 const IMAGES = {

@@ -1,8 +1,8 @@
 /** Builds Tailscale, which neither Debian nor conda-forge has, and a control server for it. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { buildInGoModule } from '../conda-forge.js';
-import { projectRoot } from '../vectors.js';
+import { buildInGoModule } from '../conda-forge.ts';
+import { projectRoot } from '../vectors.ts';
 
 const MODULE = 'tailscale.com@v1.106.5';
 

@@ -4,9 +4,9 @@
  * 2001:db8:2::n.
  */
 
-import { Host, ownRouter, type RouterKind } from './host.js';
-import { addImpairedLink } from './impaired-link.js';
-import type { Lab } from './lab.js';
+import { Host, ownRouter, type RouterKind } from './host.ts';
+import { addImpairedLink } from './impaired-link.ts';
+import type { Lab } from './lab.ts';
 import {
   addAddresses,
   defaultUnderlay,
@@ -15,7 +15,7 @@ import {
   type Underlay,
   type UnderlayNetwork,
   underlayAddresses,
-} from './underlay.js';
+} from './underlay.ts';
 
 /**
  * Creates hosts 1 to n on a single Ethernet switch.

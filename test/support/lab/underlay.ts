@@ -2,7 +2,7 @@
  * Underlay addressing for lab hosts: IPv4, IPv6 or dual-stack. Tests that don't choose use the
  * runner's setting, as in `npm test -- e2e --underlay 6`.
  */
-import { ipFamily, parseIp } from '../../../lib/core/ip.js';
+import { ipFamily, parseIp } from '../../../lib/core/ip.ts';
 
 /** The IP families of a host. With `both`, peers connect to the IPv6 address. */
 export type Underlay = '4' | '6' | 'both';

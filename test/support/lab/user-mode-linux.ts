@@ -6,8 +6,8 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { requireRealRoot, requireTool } from '../requirements.js';
-import { run } from '../shell.js';
+import { requireRealRoot, requireTool } from '../requirements.ts';
+import { run } from '../shell.ts';
 
 const PROGRAM = 'linux.uml';
 const MODULES = '/usr/lib/uml/modules';

@@ -3,16 +3,16 @@
  * port that the router did not create. The VM can be powered off or live-migrated.
  */
 import { setTimeout as delay } from 'node:timers/promises';
-import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { parseDhcp } from '../../../workloads/vms/dhcp-message.js';
-import { type RunResult, runSync } from '../shell.js';
-import { type DhcpRequestFields, dhcpRequest } from '../traffic/dhcp.js';
-import { BROADCAST, ethernet } from '../traffic/frames.js';
-import { generousTimeoutMs, waitFor } from '../wait.js';
-import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.js';
-import type { Host } from './host.js';
+import { DhcpSocket } from '../../../lib/sys/ethernet/dhcp-socket.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { parseDhcp } from '../../../workloads/vms/dhcp-message.ts';
+import { type RunResult, runSync } from '../shell.ts';
+import { type DhcpRequestFields, dhcpRequest } from '../traffic/dhcp.ts';
+import { BROADCAST, ethernet } from '../traffic/frames.ts';
+import { generousTimeoutMs, waitFor } from '../wait.ts';
+import { type DHCP_CLIENTS, dhcpClient } from './dhcp-clients.ts';
+import type { Host } from './host.ts';
 
 const RARP = 0x8035;
 let lastTransaction = 0;

@@ -7,8 +7,8 @@
  * Source: seccomp(2), "The sock_fprog structure"; linux/bpf_common.h.
  */
 
-import { declareCFunction } from '../../../lib/sys/libc.js';
-import { loadFilter } from './load-filter.js';
+import { declareCFunction } from '../../../lib/sys/libc.ts';
+import { loadFilter } from './load-filter.ts';
 
 const SET_FD_FLAGS = 2;
 const SOCKET_CALL = process.arch === 'arm64' ? 198 : 41;

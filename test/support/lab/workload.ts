@@ -5,10 +5,10 @@
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { type RunOptions, type RunResult, run, runSync } from '../shell.js';
-import { secondsUnderLoad, waitFor } from '../wait.js';
-import type { Host } from './host.js';
-import type { BackgroundProcess } from './lab.js';
+import { type RunOptions, type RunResult, run, runSync } from '../shell.ts';
+import { secondsUnderLoad, waitFor } from '../wait.ts';
+import type { Host } from './host.ts';
+import type { BackgroundProcess } from './lab.ts';
 
 export const AGENT = join(dirname(fileURLToPath(import.meta.url)), 'agent.js');
 

@@ -6,14 +6,14 @@
  *                        │     └──── workloads in two overlay subnets
  *                        └── [h2] ── remote LAN, workloads
  */
-import type { Family } from '../../../lib/core/ip.js';
-import { PASSWORD, waitFullMesh } from '../e2e.js';
-import { KubernetesApi } from '../fakes/kubernetes-api.js';
-import { runSync } from '../shell.js';
-import { waitFor } from '../wait.js';
-import type { Host } from './host.js';
-import type { Lab } from './lab.js';
-import { switchedHosts } from './topologies.js';
+import type { Family } from '../../../lib/core/ip.ts';
+import { PASSWORD, waitFullMesh } from '../e2e.ts';
+import { KubernetesApi } from '../fakes/kubernetes-api.ts';
+import { runSync } from '../shell.ts';
+import { waitFor } from '../wait.ts';
+import type { Host } from './host.ts';
+import type { Lab } from './lab.ts';
+import { switchedHosts } from './topologies.ts';
 
 export type Addresses = Readonly<Partial<Record<Family, string>>>;
 

@@ -1,5 +1,5 @@
 /** Builds DHCP client messages, including forged ones. Source: RFC 2131, 2132, 4702. */
-import { BROADCAST, EtherType, ethernet, ipBytes, ipv4, Protocol, udp } from './frames.js';
+import { BROADCAST, EtherType, ethernet, ipBytes, ipv4, Protocol, udp } from './frames.ts';
 
 export interface DhcpRequestFields {
   readonly type: number;

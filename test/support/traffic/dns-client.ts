@@ -1,7 +1,7 @@
 /** Sends DNS queries from inside a network namespace using `dig`. */
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
-import type { Lab } from '../lab/lab.js';
-import { secondsUnderLoad } from '../wait.js';
+import type { Lab } from '../lab/lab.ts';
+import { secondsUnderLoad } from '../wait.ts';
 
 export interface DigAnswer {
   readonly status: string;

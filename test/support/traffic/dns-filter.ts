@@ -1,6 +1,6 @@
 /** Runs dnsmasq as a DNS filter on a host, and finds out which server answers a client. */
-import type { WholeHost } from '../lab/whole-host.js';
-import { secondsUnderLoad } from '../wait.js';
+import type { WholeHost } from '../lab/whole-host.ts';
+import { secondsUnderLoad } from '../wait.ts';
 
 /** Only the filter knows this name. The router answers NXDOMAIN, because it is in its domain. */
 const PROBE = 'filter.weave.local';

@@ -7,8 +7,8 @@ import { createSocket } from 'node:dgram';
 import { readFileSync, writeSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
 import { deserialize } from 'node:v8';
-import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
-import type { Flood } from './floods.js';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.ts';
+import type { Flood } from './floods.ts';
 
 const LIFETIME_MS = 60_000;
 const DATAGRAMS_IN_FLIGHT = 64;

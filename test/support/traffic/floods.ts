@@ -7,11 +7,11 @@ import type { TestContext } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { serialize } from 'node:v8';
-import { reportDuration } from '../durations.js';
-import type { Host } from '../lab/host.js';
-import { generousTimeoutMs, holdFor, waitFor } from '../wait.js';
+import { reportDuration } from '../durations.ts';
+import type { Host } from '../lab/host.ts';
+import { generousTimeoutMs, holdFor, waitFor } from '../wait.ts';
 
-const AGENT = fileURLToPath(new URL('./flood-agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('./flood-agent.ts', import.meta.url));
 
 export type Flood =
   | { readonly kind: 'frames'; readonly device: string; readonly frames: readonly Uint8Array[] }

@@ -6,7 +6,7 @@
  *
  * Source: IEEE 802.3, 802.1Q; RFC 791, 768, 826, 4443, 4861, 8200.
  */
-import { ipBytes as bytesOfIp, parseIp } from '../../../lib/core/ip.js';
+import { ipBytes as bytesOfIp, parseIp } from '../../../lib/core/ip.ts';
 
 const MAGIC = Buffer.from('WvMk');
 const MARK_BYTES = 8;

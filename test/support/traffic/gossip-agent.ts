@@ -4,12 +4,12 @@
  *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
  */
 import { connect } from 'node:net';
-import { encodeUtf8, fromHex } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
-import { Connection } from '../../../mesh/peer/connection.js';
-import { membersOf } from '../members.js';
+import { encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
+import { Connection } from '../../../mesh/peer/connection.ts';
+import { membersOf } from '../members.ts';
 
 const NAME = 0x66 as PeerName;
 const STAY_MS = 1_000;

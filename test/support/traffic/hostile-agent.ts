@@ -15,14 +15,14 @@
  */
 import { connect, type Socket } from 'node:net';
 import { setTimeout as delay } from 'node:timers/promises';
-import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.js';
-import { Connection } from '../../../mesh/peer/connection.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import { membersOf } from '../members.js';
-import { entry, link, linkMap } from '../topology.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
+import { Connection } from '../../../mesh/peer/connection.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import { membersOf } from '../members.ts';
+import { entry, link, linkMap } from '../topology.ts';
 
 const [verb = '', host = '', portText = '', password = '', millisecondsText = ''] =
   process.argv.slice(2);

@@ -18,7 +18,7 @@ import {
   marked,
   Protocol,
   udp,
-} from './frames.js';
+} from './frames.ts';
 
 /** The UDP source port of all datagrams. */
 export const SOURCE_PORT = 4444;

@@ -3,16 +3,16 @@
  * packet(7) PACKET_VNET_HDR, VIRTIO 1.2 5.1.6.
  */
 import { readFileSync } from 'node:fs';
-import { checkSyscall, libc, sysError } from '../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../lib/sys/native-memory.js';
+import { checkSyscall, libc, sysError } from '../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../lib/sys/native-memory.ts';
 import {
   AF_PACKET,
   SOCK_CLOEXEC,
   SOCK_RAW,
   setIntSocketOption,
-} from '../../../lib/sys/socket-options.js';
-import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.js';
-import { macBytes } from './frames.js';
+} from '../../../lib/sys/socket-options.ts';
+import { buildIpFrame, pseudoHeaderSum } from '../../unit/fastdp/io/offload/frames.ts';
+import { macBytes } from './frames.ts';
 
 const SOL_PACKET = 263;
 const PACKET_VNET_HDR = 15;

@@ -3,7 +3,7 @@ import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { type RequestOptions, request } from 'node:http';
 import { connect, isIP, type Socket } from 'node:net';
 import { text } from 'node:stream/consumers';
-import { withNetns } from '../../../lib/sys/netns.js';
+import { withNetns } from '../../../lib/sys/netns.ts';
 
 export const REQUEST_TIMEOUT_MS = 10_000;
 

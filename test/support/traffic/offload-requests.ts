@@ -16,8 +16,8 @@ import {
   Protocol,
   tcp,
   udp,
-} from './frames.js';
-import { SOURCE_PORT, type Station } from './hostile-frames.js';
+} from './frames.ts';
+import { SOURCE_PORT, type Station } from './hostile-frames.ts';
 
 export interface OffloadRequest {
   readonly label: string;

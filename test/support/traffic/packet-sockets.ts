@@ -1,13 +1,13 @@
 /** Sends and receives marked frames on the interfaces of a lab's namespaces. */
 import assert from 'node:assert/strict';
 import { closeSync, readSync, writeSync } from 'node:fs';
-import { errorCode } from '../../../lib/core/errors.js';
-import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../lib/sys/netns.js';
-import { setIntSocketOption, setSocketBufferSizes } from '../../../lib/sys/socket-options.js';
-import type { Lab } from '../lab/lab.js';
-import { holdFor, waitFor } from '../wait.js';
-import { markOf } from './frames.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { openPacketSocket } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
+import { setIntSocketOption, setSocketBufferSizes } from '../../../lib/sys/socket-options.ts';
+import type { Lab } from '../lab/lab.ts';
+import { holdFor, waitFor } from '../wait.ts';
+import { markOf } from './frames.ts';
 
 export const ETH_P_ALL = 3;
 const SOL_PACKET = 263;

@@ -1,7 +1,7 @@
 /** Measures traffic interruptions from the output of a continuous ping. */
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs';
-import type { BackgroundProcess } from '../lab/lab.js';
-import { waitFor } from '../wait.js';
+import type { BackgroundProcess } from '../lab/lab.ts';
+import { waitFor } from '../wait.ts';
 
 const PING_INTERVAL_MS = 20;
 const REPLY_DEADLINE_MS = 5_000;

@@ -6,8 +6,8 @@
 import { createSocket as createUdpSocket } from 'node:dgram';
 import { closeSync, readSync, writeSync } from 'node:fs';
 import { isIPv6 } from 'node:net';
-import { errorCode } from '../../../lib/core/errors.js';
-import { withNetns } from '../../../lib/sys/netns.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import {
   AF_INET,
   AF_INET6,
@@ -15,8 +15,8 @@ import {
   SOCK_NONBLOCK,
   SOCK_RAW,
   setSocketBufferSizes,
-} from '../../../lib/sys/socket-options.js';
-import type { Lab } from '../lab/lab.js';
+} from '../../../lib/sys/socket-options.ts';
+import type { Lab } from '../lab/lab.ts';
 import {
   type AddressPair,
   EtherType,
@@ -28,8 +28,8 @@ import {
   Protocol,
   tcp,
   udp,
-} from './frames.js';
-import { packetSocket } from './packet-sockets.js';
+} from './frames.ts';
+import { packetSocket } from './packet-sockets.ts';
 
 export interface ProbePacket {
   readonly netns: string;

@@ -9,10 +9,10 @@
  * INIT carries the sender's address as a parameter, so the responder doesn't need the IP header.
  * Source: RFC 9260 3.3.2, 3.3.3, appendix A.
  */
-import { type Ip, ipBytes, ipFamily, ipFromBytes, isIpv6 } from '../../../lib/core/ip.js';
-import { libc } from '../../../lib/sys/libc.js';
-import { NativeMemory, SOCKADDR_IN_BYTES } from '../../../lib/sys/native-memory.js';
-import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../lib/sys/socket-options.js';
+import { type Ip, ipBytes, ipFamily, ipFromBytes, isIpv6 } from '../../../lib/core/ip.ts';
+import { libc } from '../../../lib/sys/libc.ts';
+import { NativeMemory, SOCKADDR_IN_BYTES } from '../../../lib/sys/native-memory.ts';
+import { AF_INET, SOCK_CLOEXEC, SOCK_NONBLOCK, SOCK_RAW } from '../../../lib/sys/socket-options.ts';
 
 const IPPROTO_SCTP = 132;
 const AF_INET6 = 10;

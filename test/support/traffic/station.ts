@@ -5,10 +5,10 @@
 import { createSocket, type Socket as UdpSocket } from 'node:dgram';
 import { openSync, readSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
-import { errorCode } from '../../../lib/core/errors.js';
-import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.js';
-import { enterNetns, withNetns } from '../../../lib/sys/netns.js';
-import type { Lab } from '../lab/lab.js';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
+import { enterNetns, withNetns } from '../../../lib/sys/netns.ts';
+import type { Lab } from '../lab/lab.ts';
 
 const BUFFER = Buffer.alloc(2048);
 const HOME = `/proc/self/fd/${openSync('/proc/self/ns/net', 'r')}`;

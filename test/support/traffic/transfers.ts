@@ -1,9 +1,9 @@
 /**
  * Helpers for testing TCP transfers over the overlay with each cipher and offload configuration.
  */
-import { OFFLOAD_NAMES } from '../../../fastdp/io/offload-state-tracker.js';
-import type { Host } from '../lab/host.js';
-import type { Workload } from '../lab/workload.js';
+import { OFFLOAD_NAMES } from '../../../fastdp/io/offload-state-tracker.ts';
+import type { Host } from '../lab/host.ts';
+import type { Workload } from '../lab/workload.ts';
 
 /** Router options for each cipher. `plain` uses the userspace data path without encryption. */
 export const CIPHERS: Readonly<

@@ -5,14 +5,14 @@
  */
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
-import { checkSyscall, libc } from '../../../lib/sys/libc.js';
+import { checkSyscall, libc } from '../../../lib/sys/libc.ts';
 import {
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
   setIntSocketOption,
-} from '../../../lib/sys/socket-options.js';
-import { seededBytes } from './garbage.js';
+} from '../../../lib/sys/socket-options.ts';
+import { seededBytes } from './garbage.ts';
 
 const AF_INET = 2;
 const AF_INET6 = 10;

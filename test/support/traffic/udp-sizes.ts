@@ -1,7 +1,7 @@
 /** Sends UDP payloads of many sizes to an echo server, and resends any that are lost. */
 import { createSocket, type Socket } from 'node:dgram';
 import { setTimeout as delay } from 'node:timers/promises';
-import { seededBytes } from './garbage.js';
+import { seededBytes } from './garbage.ts';
 
 /** Maximum number of datagrams in flight, to avoid overflowing socket buffers. */
 const WINDOW = 16;

@@ -1,5 +1,5 @@
 /** Builds VLAN-tagged ICMP echo frames, for kernels without VLAN interfaces. */
-import { checksum, ipBytes, macBytes } from './frames.js';
+import { checksum, ipBytes, macBytes } from './frames.ts';
 
 const ETHERTYPE_VLAN = 0x8100;
 const ETHERTYPE_IPV4 = 0x0800;

@@ -1,9 +1,9 @@
 /** Checks that VLAN-tagged frames pass between two workloads. */
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
-import type { Workload } from '../lab/workload.js';
-import { waitFor } from '../wait.js';
-import { type VlanEcho, vlanEchoFrame } from './vlan-echo.js';
+import type { Workload } from '../lab/workload.ts';
+import { waitFor } from '../wait.ts';
+import { type VlanEcho, vlanEchoFrame } from './vlan-echo.ts';
 
 const VLAN = 10;
 

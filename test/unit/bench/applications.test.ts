@@ -5,10 +5,10 @@ import {
   parseIperfUdpDelivered,
   parseRedisRequestsPerSecond,
   summarisePings,
-} from '../../../bench/measure/parse.js';
-import { measureCpuPercent } from '../../../bench/measure/processor.js';
-import { parseBenchOptions } from '../../../bench/options.js';
-import { selectSystemsUnderTest } from '../../../bench/systems/system-list.js';
+} from '../../../bench/measure/parse.ts';
+import { measureCpuPercent } from '../../../bench/measure/processor.ts';
+import { parseBenchOptions } from '../../../bench/options.ts';
+import { selectSystemsUnderTest } from '../../../bench/systems/system-list.ts';
 
 const pingOutput = (sent: number, times: readonly string[]): string =>
   [

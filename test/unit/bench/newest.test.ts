@@ -4,9 +4,9 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type BuildCommandRunner, buildNewestCompetitorRelease } from '../../../bench/newest.js';
-import { appendVersionToLabel, formatCompetitorRelease } from '../../../bench/report/table.js';
-import { describeNebulaOffloads, nebula } from '../../../bench/systems/nebula.js';
+import { type BuildCommandRunner, buildNewestCompetitorRelease } from '../../../bench/newest.ts';
+import { appendVersionToLabel, formatCompetitorRelease } from '../../../bench/report/table.ts';
+import { describeNebulaOffloads, nebula } from '../../../bench/systems/nebula.ts';
 
 interface FakeHost {
   readonly go: 'current' | 'old' | 'offline' | 'incomplete' | 'broken' | 'missing';

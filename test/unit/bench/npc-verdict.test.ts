@@ -1,8 +1,8 @@
 /** Tests the evaluation of network policy churn results. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PolicyChurnResult } from '../../../bench/npc/churn.js';
-import { evaluatePolicyChurnResult } from '../../soak/npc-verdict.js';
+import type { PolicyChurnResult } from '../../../bench/npc/churn.ts';
+import { evaluatePolicyChurnResult } from '../../soak/npc-verdict.ts';
 
 const HEALTHY: PolicyChurnResult = {
   changes: 1000,

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { computePathMedian } from '../../../bench/paths/report.js';
-import type { BenchSample, MachineInfo } from '../../../bench/sample.js';
-import { projectRoot } from '../../support/vectors.js';
+import { computePathMedian } from '../../../bench/paths/report.ts';
+import type { BenchSample, MachineInfo } from '../../../bench/sample.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const read = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 const { samples } = JSON.parse(read('bench/results/latest.json')) as {

@@ -1,33 +1,33 @@
 /** Tests how benchmark samples are reduced to medians, ratios and target verdicts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { evaluateImpairedTargets } from '../../../bench/impaired.js';
-import { evaluateMemberTargets } from '../../../bench/members/targets.js';
-import { classifyRoute } from '../../../bench/paths/network.js';
-import { drawChart } from '../../../bench/report/chart.js';
-import { compareBuilds } from '../../../bench/report/comparison.js';
-import { formatApplicationResults, formatTargets } from '../../../bench/report/table.js';
+import { evaluateImpairedTargets } from '../../../bench/impaired.ts';
+import { evaluateMemberTargets } from '../../../bench/members/targets.ts';
+import { classifyRoute } from '../../../bench/paths/network.ts';
+import { drawChart } from '../../../bench/report/chart.ts';
+import { compareBuilds } from '../../../bench/report/comparison.ts';
+import { formatApplicationResults, formatTargets } from '../../../bench/report/table.ts';
 import {
   evaluateApplicationTargets,
   evaluateMicrobenchmarkTargets,
   evaluateSpeedTargets,
   ratioToBestCompetitor,
   ratioToVxlan,
-} from '../../../bench/report/targets.js';
+} from '../../../bench/report/targets.ts';
 import {
   atLeast,
   atMost,
   below,
   hasRegression,
   type PerformanceTarget,
-} from '../../../bench/report/verdict.js';
+} from '../../../bench/report/verdict.ts';
 import {
   type BenchMetricValues,
   type BenchSample,
   computeMedians,
   emptyMetricValues,
   listFailedSystems,
-} from '../../../bench/sample.js';
+} from '../../../bench/sample.ts';
 
 const sample = (
   system: string,

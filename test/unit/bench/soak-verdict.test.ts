@@ -1,8 +1,8 @@
 /** Tests the evaluation of soak test samples. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { evaluateSoakSamples, fitLine, type SoakSample } from '../../soak/verdict.js';
-import { SeededNumbers } from '../../support/traffic/garbage.js';
+import { evaluateSoakSamples, fitLine, type SoakSample } from '../../soak/verdict.ts';
+import { SeededNumbers } from '../../support/traffic/garbage.ts';
 
 /** Returns 40 healthy samples that span one hour. `change` overrides fields to inject a failure. */
 function samples(change: (at: number) => Partial<SoakSample> = () => ({})): SoakSample[] {

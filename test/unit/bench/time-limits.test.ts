@@ -3,10 +3,10 @@ import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { TIME_LIMITS } from '../../../bench/limits/time-limits.js';
-import { judgeDurations } from '../../../bench/limits/verdict.js';
-import type { Duration } from '../../support/durations.js';
-import { projectRoot } from '../../support/vectors.js';
+import { TIME_LIMITS } from '../../../bench/limits/time-limits.ts';
+import { judgeDurations } from '../../../bench/limits/verdict.ts';
+import type { Duration } from '../../support/durations.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const verdictsOf = (...durations: Duration[]): string[] =>
   judgeDurations('e2e/overlay/paths', durations).map(({ verdict }) => verdict);

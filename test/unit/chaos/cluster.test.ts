@@ -1,10 +1,10 @@
 /** Tests the parts of the chaos test's cluster mode that need no cluster. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listPaths, type Machine, TrafficJudge } from '../../chaos/cluster/expected-traffic.js';
-import { createModel, type Model } from '../../chaos/cluster/model.js';
-import { OPERATIONS, pickStep, type Step } from '../../chaos/cluster/operations.js';
-import { createRandom } from '../../chaos/random.js';
+import { listPaths, type Machine, TrafficJudge } from '../../chaos/cluster/expected-traffic.ts';
+import { createModel, type Model } from '../../chaos/cluster/model.ts';
+import { OPERATIONS, pickStep, type Step } from '../../chaos/cluster/operations.ts';
+import { createRandom } from '../../chaos/random.ts';
 
 function generateSteps(seed: number, count: number): Step[] {
   const random = createRandom(seed);

@@ -1,19 +1,19 @@
 /** Tests how the chaos test judges problem codes, and which violations it marks as unsafe. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { expectHealth as expectNodeHealth } from '../../chaos/cluster/expected-health.js';
-import { createModel as createCluster } from '../../chaos/cluster/model.js';
-import { createSites } from '../../chaos/environment.js';
-import { listMissingGrants } from '../../chaos/expected-grants.js';
-import { expectHealth } from '../../chaos/expected-health.js';
-import { findStep } from '../../chaos/generator.js';
-import { createModel, gossip, hostById, type Model } from '../../chaos/model.js';
-import { foundNetwork } from '../../chaos/operations.js';
-import { compareCodes, type ExpectedHealth, parseProblems } from '../../chaos/problem-codes.js';
-import { mayInterruptLinks } from '../../chaos/recovery.js';
-import { formatFailure } from '../../chaos/report.js';
-import { violation } from '../../chaos/violation.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
+import { expectHealth as expectNodeHealth } from '../../chaos/cluster/expected-health.ts';
+import { createModel as createCluster } from '../../chaos/cluster/model.ts';
+import { createSites } from '../../chaos/environment.ts';
+import { listMissingGrants } from '../../chaos/expected-grants.ts';
+import { expectHealth } from '../../chaos/expected-health.ts';
+import { findStep } from '../../chaos/generator.ts';
+import { createModel, gossip, hostById, type Model } from '../../chaos/model.ts';
+import { foundNetwork } from '../../chaos/operations.ts';
+import { compareCodes, type ExpectedHealth, parseProblems } from '../../chaos/problem-codes.ts';
+import { mayInterruptLinks } from '../../chaos/recovery.ts';
+import { formatFailure } from '../../chaos/report.ts';
+import { violation } from '../../chaos/violation.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
 
 /** Returns the model of two hosts after the given steps. */
 function modelAfter(...lines: string[]): Model {

@@ -1,7 +1,7 @@
 /** Tests resolving relative paths in `weave launch` options against the working directory. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { makePathOptionsAbsolute } from '../../../cli/absolute-path-options.js';
+import { makePathOptionsAbsolute } from '../../../cli/absolute-path-options.ts';
 
 test('the CLI converts relative paths in file options to absolute paths', () => {
   const given = [

@@ -1,9 +1,9 @@
 /** Tests the rule listing of `weave allow`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
-import type { ServedReport } from '../../support/served-report.js';
-import { fixture } from './fixture.js';
+import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.ts';
+import type { ServedReport } from '../../support/served-report.ts';
+import { fixture } from './fixture.ts';
 
 test('weave allow lists hosts whose version cannot enforce access rules, instead of printing "no rules"', async (t) => {
   const { control, weave } = await fixture(t);

@@ -10,23 +10,23 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { IssuerUnreachableError } from '../../../cli/command-interface.js';
-import { askToJoin } from '../../../cli/io/request-join.js';
+import { IssuerUnreachableError } from '../../../cli/command-interface.ts';
+import { askToJoin } from '../../../cli/io/request-join.ts';
 import {
   JoinExchange,
   type JoiningHost,
   JoinRejectionCode,
   runJoinResponder,
-} from '../../../lib/api/join/exchange.js';
-import { storeHostKey } from '../../../lib/api/join/io/host-key-file.js';
-import { readPendingJoin } from '../../../lib/api/join/io/join-files.js';
-import type { JoinPath } from '../../../lib/api/join/join-endpoints.js';
-import { formatJoinToken } from '../../../lib/api/join/token.js';
-import { computeHostId, HostKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { hostKeyOf } from '../../support/members.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../../lib/api/join/exchange.ts';
+import { storeHostKey } from '../../../lib/api/join/io/host-key-file.ts';
+import { readPendingJoin } from '../../../lib/api/join/io/join-files.ts';
+import type { JoinPath } from '../../../lib/api/join/join-endpoints.ts';
+import { formatJoinToken } from '../../../lib/api/join/token.ts';
+import { computeHostId, HostKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { hostKeyOf } from '../../support/members.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const GRANT = { psk: '11'.repeat(16), caKey: '22'.repeat(32), certificate: '33', password: null };
 const NAME = '02:00:00:00:00:02';

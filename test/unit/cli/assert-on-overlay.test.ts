@@ -1,9 +1,9 @@
 /** Tests which addresses `weave ping` and `weave trace` refuse to probe. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { assertOnOverlay } from '../../../cli/assert-on-overlay.js';
-import type { CommandContext } from '../../../cli/command-interface.js';
-import { fake } from '../../support/context.js';
+import { assertOnOverlay } from '../../../cli/assert-on-overlay.ts';
+import type { CommandContext } from '../../../cli/command-interface.ts';
+import { fake } from '../../support/context.ts';
 
 test('a deleted DNS entry does not make an address part of the overlay', async () => {
   const address = '192.0.2.9';

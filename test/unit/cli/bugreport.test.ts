@@ -4,10 +4,10 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { collectHostDiagnostics, truncateToLastLines } from '../../../cli/io/collect-bugreport.js';
-import { REDACTED } from '../../../cli/redact-bugreport.js';
-import { fake } from '../../support/context.js';
-import { fixture } from './fixture.js';
+import { collectHostDiagnostics, truncateToLastLines } from '../../../cli/io/collect-bugreport.ts';
+import { REDACTED } from '../../../cli/redact-bugreport.ts';
+import { fake } from '../../support/context.ts';
+import { fixture } from './fixture.ts';
 
 /** Sample secrets, each of which matches `LEAKS`. */
 const SECRETS = [

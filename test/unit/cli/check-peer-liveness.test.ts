@@ -1,9 +1,9 @@
 /** Tests the notes about hosts whose state a command could not confirm. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { checkLiveness } from '../../../cli/check-peer-liveness.js';
-import type { CommandContext } from '../../../cli/command-interface.js';
-import { fake } from '../../support/context.js';
+import { checkLiveness } from '../../../cli/check-peer-liveness.ts';
+import type { CommandContext } from '../../../cli/command-interface.ts';
+import { fake } from '../../support/context.ts';
 
 test('hosts to which delivery was not checked are named, except those that are silent', async () => {
   const notes: string[] = [];

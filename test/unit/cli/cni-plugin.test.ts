@@ -14,8 +14,8 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { installCniPlugin } from '../../../cli/io/install-cni-plugin.js';
-import { run } from '../../support/shell.js';
+import { installCniPlugin } from '../../../cli/io/install-cni-plugin.ts';
+import { run } from '../../support/shell.ts';
 
 test('installing the CNI plugin creates weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));

@@ -1,7 +1,7 @@
 /** Tests the command lines that yargs would misread with its default settings. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fixture } from './fixture.js';
+import { fixture } from './fixture.ts';
 
 test('positional arguments reach the command as they were typed', async (t) => {
   const { control, weave } = await fixture(t);

@@ -9,10 +9,10 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { requireTool } from '../../support/requirements.js';
-import { runOk } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
-import { fixture } from './fixture.js';
+import { requireTool } from '../../support/requirements.ts';
+import { runOk } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { fixture } from './fixture.ts';
 
 test('bash completes commands, options and subcommands', async (t) => {
   if (!requireTool(t, 'bash')) return;

@@ -9,9 +9,9 @@ import {
   findSplitContainers,
   findSplitStorage,
   parsePlacement,
-} from '../../../cli/compose-placement.js';
-import { type ComposeService, listSpellings } from '../../../cli/io/compose-project.js';
-import { fake } from '../../support/context.js';
+} from '../../../cli/compose-placement.ts';
+import { type ComposeService, listSpellings } from '../../../cli/io/compose-project.ts';
+import { fake } from '../../support/context.ts';
 
 const VOLUMES = {
   nas: { driver_opts: { type: 'nfs4' } },

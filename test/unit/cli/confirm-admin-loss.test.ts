@@ -1,10 +1,10 @@
 /** Tests on which hosts `weave reset` asks first. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { CommandContext } from '../../../cli/command-interface.js';
-import { confirmAdminLoss } from '../../../cli/commands/confirm-admin-loss.js';
-import { fake } from '../../support/context.js';
-import { fixture } from './fixture.js';
+import type { CommandContext } from '../../../cli/command-interface.ts';
+import { confirmAdminLoss } from '../../../cli/commands/confirm-admin-loss.ts';
+import { fake } from '../../support/context.ts';
+import { fixture } from './fixture.ts';
 
 const WORKER = { peer: 'b', role: 'worker', hasLeft: false } as const;
 const ADMIN = { peer: 'c', role: 'admin', hasLeft: false } as const;

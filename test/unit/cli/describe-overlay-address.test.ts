@@ -5,10 +5,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { waitForOverlayAddress } from '../../../cli/after-launch.js';
-import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-import { fake } from '../../support/context.js';
+import { waitForOverlayAddress } from '../../../cli/after-launch.ts';
+import { waitAndDescribeOverlayAddress } from '../../../cli/describe-overlay-address.ts';
+import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
+import { fake } from '../../support/context.ts';
 
 const named = (number: number) => ({
   peer: `host${number}`,

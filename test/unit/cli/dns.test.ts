@@ -1,8 +1,8 @@
 /** Tests the DNS commands against an API server with a fake name table. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { FakeNames } from '../../support/fakes/names.js';
-import { fixture } from './fixture.js';
+import { FakeNames } from '../../support/fakes/names.ts';
+import { fixture } from './fixture.ts';
 
 const ok = (stdout = '') => ({ code: 0, stdout, stderr: '' });
 

@@ -1,7 +1,7 @@
 /** Tests the commands that help shells and scripts use Docker with Weave Net. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fixture } from './fixture.js';
+import { fixture } from './fixture.ts';
 
 test('weave env and weave config fail, name the replacement of the proxy, and are not in the help', async (t) => {
   const { weave } = await fixture(t);

@@ -2,36 +2,36 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CliCommandError } from '../../../cli/command-interface.js';
-import { runDoctorChecks } from '../../../cli/doctor/checks.js';
-import type { DoctorDataSources } from '../../../cli/doctor/data-sources.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import type { MemberRole, MembershipReport } from '../../../lib/api/status-report.js';
-import { RouterUnreachableError } from '../../../lib/api/transport.js';
+import { CliCommandError } from '../../../cli/command-interface.ts';
+import { runDoctorChecks } from '../../../cli/doctor/checks.ts';
+import type { DoctorDataSources } from '../../../cli/doctor/data-sources.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import type { MemberRole, MembershipReport } from '../../../lib/api/status-report.ts';
+import { RouterUnreachableError } from '../../../lib/api/transport.ts';
 import {
   EXPOSE_PSEUDO_CONTAINER_ID,
   type WorkloadAttachmentInfo,
-} from '../../../lib/api/workload-endpoints.js';
+} from '../../../lib/api/workload-endpoints.ts';
 import {
   defineFault,
   defineWarning,
   identifyProblem,
   type Problem,
-} from '../../../lib/core/problem.js';
+} from '../../../lib/core/problem.ts';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   explainConnectionError,
-} from '../../../lib/health/connection-problems.js';
-import { HOST_UNREACHABLE } from '../../../lib/health/problems.js';
-import { PEER_NAME_CHANGED } from '../../../router/peers/problems.js';
-import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
-import { fake } from '../../support/context.js';
-import { emptyReport } from '../../support/fakes/reporter.js';
-import { withProblems } from '../../support/problems.js';
-import type { ServedReport } from '../../support/served-report.js';
-import { runOk } from '../../support/shell.js';
-import { fixture } from './fixture.js';
+} from '../../../lib/health/connection-problems.ts';
+import { HOST_UNREACHABLE } from '../../../lib/health/problems.ts';
+import { PEER_NAME_CHANGED } from '../../../router/peers/problems.ts';
+import { nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.ts';
+import { fake } from '../../support/context.ts';
+import { emptyReport } from '../../support/fakes/reporter.ts';
+import { withProblems } from '../../support/problems.ts';
+import type { ServedReport } from '../../support/served-report.ts';
+import { runOk } from '../../support/shell.ts';
+import { fixture } from './fixture.ts';
 
 const TEXTS = { meaning: 'A test.', advice: 'wait' };
 const fault = (code: string) => defineFault(code, TEXTS);

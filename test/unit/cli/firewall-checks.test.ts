@@ -8,12 +8,12 @@ import {
   buildFirewallProbes,
   diagnoseFirewallDrops,
   type FirewallProbeInputs,
-} from '../../../cli/doctor/firewall-checks.js';
-import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { fake } from '../../support/context.js';
-import { emptyReport } from '../../support/fakes/reporter.js';
-import type { ServedReport } from '../../support/served-report.js';
+} from '../../../cli/doctor/firewall-checks.ts';
+import { type FirewallDrop, MAX_PROBE_PACKETS } from '../../../lib/api/probe-endpoints.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { fake } from '../../support/context.ts';
+import { emptyReport } from '../../support/fakes/reporter.ts';
+import type { ServedReport } from '../../support/served-report.ts';
 
 const connection = (Address: string, State: string) => ({
   Address,

@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { CliCommandError, EXIT_CODES } from '../../../cli/command-interface.js';
+import { CliCommandError, EXIT_CODES } from '../../../cli/command-interface.ts';
 import type {
   AcceptedJoin,
   HostActions,
@@ -15,16 +15,16 @@ import type {
   LaunchedRouter,
   LaunchRequest,
   RetiredPasswordFile,
-} from '../../../cli/host-actions.js';
-import { runCli } from '../../../cli/run.js';
-import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import type { JoinPath } from '../../../lib/api/join/join-endpoints.js';
-import type { RequestedSettings } from '../../../lib/api/settings-endpoint.js';
-import { silentLogger } from '../../../lib/core/log.js';
-import type { ConnectionError } from '../../../lib/health/connection-problems.js';
-import { ApiRejectionCounters } from '../../../router/http/rejection-counters.js';
-import { ApiServer } from '../../../router/http/server.js';
-import { FakeRouter, PLAIN_SETTINGS } from '../../support/fakes/router.js';
+} from '../../../cli/host-actions.ts';
+import { runCli } from '../../../cli/run.ts';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.ts';
+import type { JoinPath } from '../../../lib/api/join/join-endpoints.ts';
+import type { RequestedSettings } from '../../../lib/api/settings-endpoint.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import type { ConnectionError } from '../../../lib/health/connection-problems.ts';
+import { ApiRejectionCounters } from '../../../router/http/rejection-counters.ts';
+import { ApiServer } from '../../../router/http/server.ts';
+import { FakeRouter, PLAIN_SETTINGS } from '../../support/fakes/router.ts';
 
 interface CommandOutcome {
   readonly code: number;

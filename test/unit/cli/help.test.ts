@@ -1,9 +1,9 @@
 /** Tests the help screens of `weave` and the ways to request them. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { commandName } from '../../../cli/command-interface.js';
-import { COMMANDS } from '../../../cli/command-list.js';
-import { fixture } from './fixture.js';
+import { commandName } from '../../../cli/command-interface.ts';
+import { COMMANDS } from '../../../cli/command-list.ts';
+import { fixture } from './fixture.ts';
 
 const NAMES = COMMANDS.map(commandName);
 

@@ -1,7 +1,7 @@
 /** Tests how `weave attach` and `weave detach` edit a container's /etc/hosts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fixture } from './fixture.js';
+import { fixture } from './fixture.ts';
 
 const ENGINE = '127.0.0.1\tlocalhost\n172.17.0.2\tc1\n';
 

@@ -7,11 +7,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { COMMANDS } from '../../../cli/command-list.js';
-import { listCommandHelp } from '../../../cli/help.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { FakeNames } from '../../support/fakes/names.js';
-import { fixture } from './fixture.js';
+import { COMMANDS } from '../../../cli/command-list.ts';
+import { listCommandHelp } from '../../../cli/help.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { FakeNames } from '../../support/fakes/names.ts';
+import { fixture } from './fixture.ts';
 
 const ADDRESSES = ['224.0.0.1/24', '10.47.255.255/12', '127.0.0.1/8', 'net:224.0.0.0/8'];
 const INVALID_PEERS = ['2001:db8::1:6783', '224.0.0.1', '0.0.0.0', 'host1:70000', '192.0.2.300'];

@@ -9,15 +9,15 @@ import {
   type CommandContext,
   EXIT_CODES,
   IssuerUnreachableError,
-} from '../../../cli/command-interface.js';
-import { savePassword } from '../../../cli/io/password-file.js';
-import { formatJoinAddresses } from '../../../cli/request-join-invitation.js';
-import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/token.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-import { fake } from '../../support/context.js';
-import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
-import { listedToken } from '../features/membership/member-rig.js';
-import { fixture, setRouterPid } from './fixture.js';
+} from '../../../cli/command-interface.ts';
+import { savePassword } from '../../../cli/io/password-file.ts';
+import { formatJoinAddresses } from '../../../cli/request-join-invitation.ts';
+import { compareTokenWithMembership, deriveTokenId } from '../../../lib/api/join/token.ts';
+import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
+import { fake } from '../../support/context.ts';
+import { PLAIN_SETTINGS } from '../../support/fakes/router.ts';
+import { listedToken } from '../features/membership/member-rig.ts';
+import { fixture, setRouterPid } from './fixture.ts';
 
 test("weave join-token prints a ready-to-paste command and the token's lifetime", async (t) => {
   const { control, weave } = await fixture(t);

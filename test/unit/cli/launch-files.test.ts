@@ -12,7 +12,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { snapshotFiles } from '../../../cli/io/launch-daemon.js';
+import { snapshotFiles } from '../../../cli/io/launch-daemon.ts';
 
 function tempDirectory(t: TestContext): string {
   const path = mkdtempSync(join(tmpdir(), 'weave-launch-'));

@@ -6,10 +6,10 @@ import { test } from 'node:test';
 import {
   checkPathsAccessibleToService,
   stripLaunchSettings,
-} from '../../../cli/io/launch-settings.js';
-import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.js';
-import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.js';
-import { projectRoot } from '../../support/vectors.js';
+} from '../../../cli/io/launch-settings.ts';
+import { isWeaveRouterUnit } from '../../../lib/api/host-resource-names.ts';
+import { mergeSettingsIntoYaml } from '../../../router/options/save-settings.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const setting = (option: string, value: string) => ({ option, value, field: `--${option}` });
 

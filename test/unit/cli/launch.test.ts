@@ -7,21 +7,21 @@ import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { launchDaemon } from '../../../cli/io/launch-daemon.js';
-import { runCli } from '../../../cli/run.js';
-import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
+import { launchDaemon } from '../../../cli/io/launch-daemon.ts';
+import { runCli } from '../../../cli/run.ts';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
 import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-} from '../../../lib/api/router-address.js';
-import { RouterClient } from '../../../lib/api/router-client.js';
-import { RouterUnreachableError } from '../../../lib/api/transport.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { PLAIN_SETTINGS } from '../../support/fakes/router.js';
-import { listedToken } from '../features/membership/member-rig.js';
-import { FakeHost, fixture, setRouterPid } from './fixture.js';
+} from '../../../lib/api/router-address.ts';
+import { RouterClient } from '../../../lib/api/router-client.ts';
+import { RouterUnreachableError } from '../../../lib/api/transport.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { PLAIN_SETTINGS } from '../../support/fakes/router.ts';
+import { listedToken } from '../features/membership/member-rig.ts';
+import { FakeHost, fixture, setRouterPid } from './fixture.ts';
 
 test('weave launch starts the router and waits for it to respond', async (t) => {
   const { control, host, weave, startRouter } = await fixture(t, false);

@@ -5,9 +5,9 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { EXIT_CODES } from '../../../cli/command-interface.js';
-import type { MembersChangeResult } from '../../../lib/api/membership-endpoints.js';
-import { serve } from '../../support/served-report.js';
+import { EXIT_CODES } from '../../../cli/command-interface.ts';
+import type { MembersChangeResult } from '../../../lib/api/membership-endpoints.ts';
+import { serve } from '../../support/served-report.ts';
 import {
   addRule,
   identityOf,
@@ -16,8 +16,8 @@ import {
   nameOf,
   peerOf,
   replicate,
-} from '../features/membership/member-rig.js';
-import { fixture } from './fixture.js';
+} from '../features/membership/member-rig.ts';
+import { fixture } from './fixture.ts';
 
 /** Creates a network in which host1 and host2 are admins, and host3 and host4 share a token. */
 async function network(t: TestContext) {

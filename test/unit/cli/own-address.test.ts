@@ -1,7 +1,7 @@
 /** Tests which local addresses `weave join-token` prints. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { rankUnderlayAddresses } from '../../../cli/io/underlay-address.js';
+import { rankUnderlayAddresses } from '../../../cli/io/underlay-address.ts';
 
 const chooseUnderlayAddress = (...args: Parameters<typeof rankUnderlayAddresses>) =>
   rankUnderlayAddresses(...args)[0] ?? null;

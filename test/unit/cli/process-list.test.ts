@@ -6,12 +6,12 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { formatJoinToken } from '../../../lib/api/join/token.js';
-import { systemRandom } from '../../../lib/sys/random.js';
-import { requireRoot } from '../../support/requirements.js';
-import { type RunResult, run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+import { formatJoinToken } from '../../../lib/api/join/token.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
+import { requireRoot } from '../../support/requirements.ts';
+import { type RunResult, run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
 const TOKEN = formatJoinToken({ id, secret, issuer } as Parameters<typeof formatJoinToken>[0]);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { requireTool } from '../../support/requirements.js';
+import { requireTool } from '../../support/requirements.ts';
 
 const cliModule = (path: string) => new URL(`../../../cli/${path}`, import.meta.url).href;
 

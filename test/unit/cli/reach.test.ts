@@ -8,18 +8,18 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.js';
-import { assessHostHealth } from '../../../lib/health/host-health.js';
-import { assembleProblems } from '../../../lib/health/problem-list.js';
-import { syntheticReport } from '../../support/browser/synthetic-network.js';
-import { fake } from '../../support/context.js';
-import { FakeNames } from '../../support/fakes/names.js';
-import { emptyReport } from '../../support/fakes/reporter.js';
-import { composeContainer, dnsEntry, withWorkloads } from '../../support/fakes/workload-report.js';
-import type { PeerConnectionReport, ServedReport } from '../../support/served-report.js';
-import { type CliFixture, fixture } from './fixture.js';
+import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { preserveEmptyJsonArrays } from '../../../lib/core/report-json.ts';
+import { assessHostHealth } from '../../../lib/health/host-health.ts';
+import { assembleProblems } from '../../../lib/health/problem-list.ts';
+import { syntheticReport } from '../../support/browser/synthetic-network.ts';
+import { fake } from '../../support/context.ts';
+import { FakeNames } from '../../support/fakes/names.ts';
+import { emptyReport } from '../../support/fakes/reporter.ts';
+import { composeContainer, dnsEntry, withWorkloads } from '../../support/fakes/workload-report.ts';
+import type { PeerConnectionReport, ServedReport } from '../../support/served-report.ts';
+import { type CliFixture, fixture } from './fixture.ts';
 
 const NAMES = ['82:00:00:00:00:01', '82:00:00:00:00:02', '82:00:00:00:00:03'] as const;
 const [H1, H2, H3] = NAMES;

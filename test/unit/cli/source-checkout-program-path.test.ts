@@ -5,8 +5,8 @@ import { copyFileSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { withProgramPath } from '../../../cli/source-checkout-program-path.js';
-import { projectRoot } from '../../support/vectors.js';
+import { withProgramPath } from '../../../cli/source-checkout-program-path.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 function shell(command: string, cwd = projectRoot) {
   const { status, stdout, stderr } = spawnSync('sh', ['-c', command], { cwd, encoding: 'utf8' });

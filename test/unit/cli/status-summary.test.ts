@@ -2,23 +2,23 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { runCli } from '../../../cli/run.js';
-import { ApiPath } from '../../../lib/api/http-paths.js';
-import { OverviewEndpoints } from '../../../lib/api/network-overview.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/transport.js';
-import { fixByCommand } from '../../../lib/core/problem.js';
-import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
-import { explainNotReady } from '../../../lib/health/problem-list.js';
-import { renderStatus } from '../../../router/report/status-views.js';
-import { findSources } from '../../../scripts/reference/sources.js';
-import { nameOf, nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.js';
-import { fake } from '../../support/context.js';
-import { emptyReport } from '../../support/fakes/reporter.js';
-import { createFault, createWarning, withProblems } from '../../support/problems.js';
-import type { ServedReport } from '../../support/served-report.js';
-import { projectRoot } from '../../support/vectors.js';
-import { FakeHost, fixture } from './fixture.js';
+import { runCli } from '../../../cli/run.ts';
+import { ApiPath } from '../../../lib/api/http-paths.ts';
+import { OverviewEndpoints } from '../../../lib/api/network-overview.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import { type ApiResponse, RouterUnreachableError } from '../../../lib/api/transport.ts';
+import { fixByCommand } from '../../../lib/core/problem.ts';
+import { buildDashboardOverview } from '../../../lib/health/build-overview.ts';
+import { explainNotReady } from '../../../lib/health/problem-list.ts';
+import { renderStatus } from '../../../router/report/status-views.ts';
+import { findSources } from '../../../scripts/reference/sources.ts';
+import { nameOf, nicknameOf, syntheticReport } from '../../support/browser/synthetic-network.ts';
+import { fake } from '../../support/context.ts';
+import { emptyReport } from '../../support/fakes/reporter.ts';
+import { createFault, createWarning, withProblems } from '../../support/problems.ts';
+import type { ServedReport } from '../../support/served-report.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { FakeHost, fixture } from './fixture.ts';
 
 async function onTerminal(t: TestContext, report: ServedReport) {
   const made = await fixture(t);

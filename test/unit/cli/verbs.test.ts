@@ -5,24 +5,24 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { COMMANDS } from '../../../cli/command-list.js';
-import { listCommandHelp } from '../../../cli/help.js';
-import { runCli } from '../../../cli/run.js';
-import { createHttpTransport } from '../../../lib/api/io/http-transport.js';
-import { listCandidateApiAddresses } from '../../../lib/api/router-address.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { FakeIpam } from '../../support/fakes/ipam.js';
-import { createFault } from '../../support/problems.js';
+import { COMMANDS } from '../../../cli/command-list.ts';
+import { listCommandHelp } from '../../../cli/help.ts';
+import { runCli } from '../../../cli/run.ts';
+import { createHttpTransport } from '../../../lib/api/io/http-transport.ts';
+import { listCandidateApiAddresses } from '../../../lib/api/router-address.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { FakeIpam } from '../../support/fakes/ipam.ts';
+import { createFault } from '../../support/problems.ts';
 import {
   ADMIN_COMMANDS,
   NAMED_HOST_COMMANDS,
   SECOND_HOST_COMMANDS,
   SINGLE_HOST_COMMANDS,
-} from '../../support/repeated-commands.js';
-import { listOwners, type ServedReport } from '../../support/served-report.js';
-import { loadVectors } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
-import { fixture } from './fixture.js';
+} from '../../support/repeated-commands.ts';
+import { listOwners, type ServedReport } from '../../support/served-report.ts';
+import { loadVectors } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
+import { fixture } from './fixture.ts';
 
 const { cases } = loadVectors<{
   cases: { title: string; report: string; pages: Record<string, { body: string }> }[];

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { waitForFirstPeerConnection } from '../../../cli/after-launch.js';
-import type { CommandContext } from '../../../cli/command-interface.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-import { RouterUnreachableError } from '../../../lib/api/transport.js';
-import { fake } from '../../support/context.js';
+import { waitForFirstPeerConnection } from '../../../cli/after-launch.ts';
+import type { CommandContext } from '../../../cli/command-interface.ts';
+import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
+import { RouterUnreachableError } from '../../../lib/api/transport.ts';
+import { fake } from '../../support/context.ts';
 
 function hostWhere(report: (nowMs: number) => RouterStatusReport) {
   let nowMs = 0;

@@ -17,8 +17,8 @@ import {
   type Manifest,
   type RenderOptions,
   renderChart,
-} from '../../support/chart.js';
-import { findProgram } from '../../support/cluster/programs.js';
+} from '../../support/chart.ts';
+import { findProgram } from '../../support/cluster/programs.ts';
 
 type Values = Record<string, unknown>;
 type Render = (values: object, options?: RenderOptions) => Manifest[];

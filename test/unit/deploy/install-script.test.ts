@@ -25,16 +25,16 @@ import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { renderInstallScript } from '../../../deploy/package/install-script.js';
+import { renderInstallScript } from '../../../deploy/package/install-script.ts';
 import {
   REPOSITORY_TOOLS,
   writeEmptyDeb,
   writeRepository,
-} from '../../support/package-repository.js';
-import { requireRealRoot, requireTool } from '../../support/requirements.js';
-import { type RunResult, run, runOk } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
-import { waitFor } from '../../support/wait.js';
+} from '../../support/package-repository.ts';
+import { requireRealRoot, requireTool } from '../../support/requirements.ts';
+import { type RunResult, run, runOk } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const SOURCE = '/etc/apt/sources.list.d/weave-net.list';
 const KEY = '/usr/share/keyrings/weave-net.asc';

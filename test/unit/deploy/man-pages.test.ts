@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { commandName } from '../../../cli/command-interface.js';
-import { COMMANDS } from '../../../cli/command-list.js';
+import { commandName } from '../../../cli/command-interface.ts';
+import { COMMANDS } from '../../../cli/command-list.ts';
 import {
   renderConfigFileManPage,
   renderWeaveManPage,
   renderWeaverManPage,
-} from '../../../deploy/package/man-pages.js';
-import { optionSpecs } from '../../../router/options/option-table.js';
+} from '../../../deploy/package/man-pages.ts';
+import { optionSpecs } from '../../../router/options/option-table.ts';
 
 /** Removes roff escapes to get the text that a terminal displays. */
 const shown = (page: string): string => page.replaceAll('\\-', '-').replaceAll('\\&', '');

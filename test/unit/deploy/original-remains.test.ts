@@ -12,8 +12,8 @@ import {
   LEAVE_NETWORK_SCRIPT,
   POST_INSTALL_SCRIPT,
   renderLegacyFileCheckScript,
-} from '../../../deploy/package/maintainer-scripts.js';
-import { requireNetns } from '../../support/requirements.js';
+} from '../../../deploy/package/maintainer-scripts.ts';
+import { requireNetns } from '../../support/requirements.ts';
 
 test('package installation reports Weave Net 2 files that would shadow the new ones', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-remains-'));

@@ -10,12 +10,12 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { listDebianLibraryDependencies } from '../../../deploy/package/debian-dependencies.js';
-import { buildDebianPackage } from '../../../deploy/package/debian-package.js';
-import { buildRpmPackage } from '../../../deploy/package/rpm-package.js';
-import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/sbom-and-licences.js';
-import { requireTool } from '../../support/requirements.js';
-import { projectRoot } from '../../support/vectors.js';
+import { listDebianLibraryDependencies } from '../../../deploy/package/debian-dependencies.ts';
+import { buildDebianPackage } from '../../../deploy/package/debian-package.ts';
+import { buildRpmPackage } from '../../../deploy/package/rpm-package.ts';
+import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/sbom-and-licences.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const output = (...[program = '', ...args]: string[]): string[] =>
   execFileSync(program, args, { encoding: 'utf8' }).trim().split('\n');

@@ -10,10 +10,10 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parse } from 'yaml';
-import { findSources } from '../../../scripts/reference/sources.js';
-import { requireTool } from '../../support/requirements.js';
-import { run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+import { findSources } from '../../../scripts/reference/sources.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const FOLDER = join(projectRoot, 'deploy/kubernetes/chart/monitoring');
 const ALERTS = join(FOLDER, 'alerts.yaml');

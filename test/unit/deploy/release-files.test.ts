@@ -20,19 +20,19 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { parse as parseYaml } from 'yaml';
-import { buildRepository } from '../../../deploy/package/apt-dnf-repository.js';
-import { fetchPackage } from '../../../deploy/package/fetch-npm-package.js';
-import { toPackageManagerVersion } from '../../../deploy/package/package-contents.js';
+import { buildRepository } from '../../../deploy/package/apt-dnf-repository.ts';
+import { fetchPackage } from '../../../deploy/package/fetch-npm-package.ts';
+import { toPackageManagerVersion } from '../../../deploy/package/package-contents.ts';
 import {
   extractReleaseNotes,
   packHelmChart,
   toAssetName,
-} from '../../../deploy/package/release-files.js';
-import { REPOSITORY_TOOLS, writeRepository } from '../../support/package-repository.js';
-import { newReleaseKey } from '../../support/release-key.js';
-import { requireTool } from '../../support/requirements.js';
-import { run, runOk } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+} from '../../../deploy/package/release-files.ts';
+import { REPOSITORY_TOOLS, writeRepository } from '../../support/package-repository.ts';
+import { newReleaseKey } from '../../support/release-key.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { run, runOk } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const { version } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8'));
 

@@ -4,8 +4,8 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Architecture, NODE_RUNTIME } from '../../../deploy/package/executables.js';
-import { provideNode } from '../../../deploy/package/source-installation.js';
+import { type Architecture, NODE_RUNTIME } from '../../../deploy/package/executables.ts';
+import { provideNode } from '../../../deploy/package/source-installation.ts';
 
 /** Creates an empty download cache on a host without npm, and collects the printed messages. */
 function rig(t: TestContext) {

@@ -9,7 +9,7 @@ import { chmodSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync }
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { projectRoot } from '../../support/vectors.js';
+import { projectRoot } from '../../support/vectors.ts';
 
 const LIMIT_MS = 20_000;
 

@@ -7,9 +7,9 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parse, parseAllDocuments } from 'yaml';
-import { manifestText } from '../../support/cluster/cluster.js';
-import { type PodSpec, WRONG_SETTINGS } from '../../support/cluster/wrong-settings.js';
-import { projectRoot } from '../../support/vectors.js';
+import { manifestText } from '../../support/cluster/cluster.ts';
+import { type PodSpec, WRONG_SETTINGS } from '../../support/cluster/wrong-settings.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 /** Structural keys, which are covered through the entries that they contain or identify. */
 const PARTS = ['containers', 'volumes', 'name', 'env', 'volumeMounts'];

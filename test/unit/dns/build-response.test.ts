@@ -6,11 +6,11 @@ import {
   classifyDnsQuery,
   encodeDnsResponse,
   getMaxDnsResponseBytes,
-} from '../../../dns/build-response.js';
-import { LocalDnsZone } from '../../../dns/local-zone.js';
-import { DnsNameTable } from '../../../dns/name-table.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
-import { entry } from './entries.js';
+} from '../../../dns/build-response.ts';
+import { LocalDnsZone } from '../../../dns/local-zone.ts';
+import { DnsNameTable } from '../../../dns/name-table.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
+import { entry } from './entries.ts';
 
 const ADDRESSES = 3_000;
 

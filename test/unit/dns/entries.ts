@@ -1,8 +1,8 @@
 /** Shared fixtures for the DNS tests, and the types of the DNS test vectors. */
 
-import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
-import { DnsNameRegistry } from '../../../dns/name-registry.js';
-import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.ts';
+import { DnsNameRegistry } from '../../../dns/name-registry.ts';
+import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 
 /** A DNS entry in the format of the test vectors. */
 export interface VectorEntry {

@@ -7,9 +7,9 @@ import {
   appendExternalRecords,
   createDnsErrorResponse,
   encodeDnsResponse,
-} from '../../../dns/build-response.js';
-import { parseDnsQuery } from '../../../dns/parse-query.js';
-import { systemRandom } from '../../../lib/sys/random.js';
+} from '../../../dns/build-response.ts';
+import { parseDnsQuery } from '../../../dns/parse-query.ts';
+import { systemRandom } from '../../../lib/sys/random.ts';
 
 /** Copies an SRV record whose target is given in hex. */
 function copySrvRecord(target: string) {

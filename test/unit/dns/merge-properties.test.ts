@@ -1,16 +1,16 @@
 /** Property tests showing that merging DNS entries is commutative, associative and idempotent. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.ts';
+import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.ts';
 import {
   computeNameEntryKey,
   type DnsNameEntry,
   isLiveNameEntry,
-} from '../../../dns/name-entry.js';
-import { DnsNameTable } from '../../../dns/name-table.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { fc } from '../../support/fast-check.js';
+} from '../../../dns/name-entry.ts';
+import { DnsNameTable } from '../../../dns/name-table.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { fc } from '../../support/fast-check.ts';
 
 /** Each field has only a few possible values, so that generated entries often collide. */
 const entries = fc.array(

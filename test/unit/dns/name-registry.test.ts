@@ -4,28 +4,28 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.ts';
+import { DnsGossipUpdate } from '../../../dns/legacy/nameserver-gossip-channel.ts';
 import {
   compareNameEntriesForDisplay,
   type DnsNameEntry,
   MAX_NAME_ENTRY_VERSION,
-} from '../../../dns/name-entry.js';
+} from '../../../dns/name-entry.ts';
 import {
   MAX_PENDING_DNS_ENTRIES,
   PENDING_ENTRY_LIFETIME_MS,
   UNREACHABLE_PEER_DNS_RETENTION_MS,
-} from '../../../dns/name-registry.js';
+} from '../../../dns/name-registry.ts';
 import {
   DnsNameTable,
   MAX_DNS_ENTRIES_PER_PEER,
   MAX_REMOTE_DNS_ENTRIES,
   TOMBSTONE_LIFETIME_SECONDS,
-} from '../../../dns/name-table.js';
-import { parseAddressRecord } from '../../../dns/record-data.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
-import { loadVectors } from '../../support/vectors.js';
+} from '../../../dns/name-table.ts';
+import { parseAddressRecord } from '../../../dns/record-data.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
+import { loadVectors } from '../../support/vectors.ts';
 import {
   entry,
   fromVector,
@@ -33,7 +33,7 @@ import {
   NamesFixture,
   REMOTE_PEER,
   type VectorEntry,
-} from './entries.js';
+} from './entries.ts';
 
 interface Step {
   readonly event: string;

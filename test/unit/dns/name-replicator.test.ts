@@ -4,23 +4,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.js';
-import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.js';
-import { LocalDnsZone } from '../../../dns/local-zone.js';
-import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.js';
-import { DnsNameRegistry } from '../../../dns/name-registry.js';
-import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../../dns/name-replicator.js';
-import { HostKey } from '../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { nameserverGossipCodec } from '../../../dns/legacy/gossip-codec.ts';
+import { registerDnsReplication } from '../../../dns/legacy/nameserver-gossip-channel.ts';
+import { LocalDnsZone } from '../../../dns/local-zone.ts';
+import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.ts';
+import { DnsNameRegistry } from '../../../dns/name-registry.ts';
+import { decodeDnsNameEntries, encodeDnsNameEntries } from '../../../dns/name-replicator.ts';
+import { HostKey } from '../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../../mesh/gossip-channel.js';
-import { RecordStore } from '../../../mesh/records/record-store.js';
-import { decodeSignedRecords } from '../../../mesh/records/signed-record.js';
-import { entry as topologyEntry } from '../../support/topology.js';
-import { entry } from './entries.js';
+} from '../../../mesh/gossip-channel.ts';
+import { RecordStore } from '../../../mesh/records/record-store.ts';
+import { decodeSignedRecords } from '../../../mesh/records/signed-record.ts';
+import { entry as topologyEntry } from '../../support/topology.ts';
+import { entry } from './entries.ts';
 
 const ALICE = 11 as PeerName;
 const BOB = 12 as PeerName;

@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { type Answer, decode, encode } from 'dns-packet';
-import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.js';
-import { ipFromBytes } from '../../../lib/core/ip.js';
-import { fc } from '../../support/fast-check.js';
-import { buildPointerQuery } from '../../support/traffic/floods.js';
+import { listRawRecords, parseDnsQuery } from '../../../dns/parse-query.ts';
+import { ipFromBytes } from '../../../lib/core/ip.ts';
+import { fc } from '../../support/fast-check.ts';
+import { buildPointerQuery } from '../../support/traffic/floods.ts';
 
 const name = fc.domain();
 const ttl = fc.nat();

@@ -1,9 +1,9 @@
 /** Tests DNS access control, per-client rate limits, and health tracking of upstream resolvers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsQueryLimiter } from '../../../dns/query-limiter.js';
-import { UpstreamResolvers } from '../../../dns/upstream-resolvers.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
+import { DnsQueryLimiter } from '../../../dns/query-limiter.ts';
+import { UpstreamResolvers } from '../../../dns/upstream-resolvers.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
 
 test('a DNS client is served as soon as it is allowed, and stays allowed until the access cache is flushed', () => {
   let isServed = false;

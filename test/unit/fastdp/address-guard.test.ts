@@ -8,17 +8,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AddressGuard, type AddressGuardTable } from '../../../fastdp/address-guard.js';
-import { ForwardingTable } from '../../../fastdp/forwarding-table.js';
+import { AddressGuard, type AddressGuardTable } from '../../../fastdp/address-guard.ts';
+import { ForwardingTable } from '../../../fastdp/forwarding-table.ts';
 import {
   writeEncapsulationHeader,
   writeU16,
   writeU48,
-} from '../../../fastdp/packet/datagram-layout.js';
-import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { cidrContains, ipBytes, parseCidr, parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
+} from '../../../fastdp/packet/datagram-layout.ts';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { cidrContains, ipBytes, parseCidr, parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -28,10 +28,10 @@ import {
   MAC_BROADCAST,
   MAC_C,
   vlanTaggedFrame,
-} from '../../sim/world/frames.js';
-import { arp, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.js';
-import { fc } from '../../support/fast-check.js';
-import { buildGsoFrame } from './io/offload/frames.js';
+} from '../../sim/world/frames.ts';
+import { arp, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.ts';
+import { fc } from '../../support/fast-check.ts';
+import { buildGsoFrame } from './io/offload/frames.ts';
 
 const SECRET = 'not for the server';
 const [HOME_MAC, CABIN_MAC, SERVER_MAC, SHED_MAC] = [MAC_A, MAC_B, MAC_C, MAC_C + 1];

@@ -1,9 +1,9 @@
 /** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
 
-import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.js';
-import { fromHex } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { loadVectors } from '../../support/vectors.js';
+import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.ts';
+import { fromHex } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { loadVectors } from '../../support/vectors.ts';
 
 export interface VectorFrame {
   readonly src_name: string;

@@ -1,26 +1,26 @@
 /** Tests ECN in the tunnel (RFC 6040), and the congestion signals of a relay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../fastdp/counters.js';
-import { ForwardingLoopDetector } from '../../../fastdp/forwarding-loop-detector.js';
-import { Ecn, markCongestion, readEcn } from '../../../fastdp/packet/ecn.js';
-import { hashFlow } from '../../../fastdp/packet/flow-hash.js';
-import { Frame, parseFrame } from '../../../fastdp/packet/frame.js';
-import { RelayCodel } from '../../../fastdp/queue/relay-codel.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { SocketAddress } from '../../../lib/core/socket-address.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.ts';
+import { ForwardingLoopDetector } from '../../../fastdp/forwarding-loop-detector.ts';
+import { Ecn, markCongestion, readEcn } from '../../../fastdp/packet/ecn.ts';
+import { hashFlow } from '../../../fastdp/packet/flow-hash.ts';
+import { Frame, parseFrame } from '../../../fastdp/packet/frame.ts';
+import { RelayCodel } from '../../../fastdp/queue/relay-codel.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { SocketAddress } from '../../../lib/core/socket-address.ts';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,
   PORT,
   type SentDatagram,
   setRoutes,
-} from '../../sim/world/data-planes.js';
-import { ipv6Packet, MAC_B, vlanTaggedFrame } from '../../sim/world/frames.js';
-import { arp, exchangeArp, KEY, NAME_A, NAME_B, NAME_C, pair } from '../../sim/world/two-planes.js';
-import { fc } from '../../support/fast-check.js';
-import { buildGsoFrame } from './io/offload/frames.js';
-import { flowFrame } from './queue/frames.js';
+} from '../../sim/world/data-planes.ts';
+import { ipv6Packet, MAC_B, vlanTaggedFrame } from '../../sim/world/frames.ts';
+import { arp, exchangeArp, KEY, NAME_A, NAME_B, NAME_C, pair } from '../../sim/world/two-planes.ts';
+import { fc } from '../../support/fast-check.ts';
+import { buildGsoFrame } from './io/offload/frames.ts';
+import { flowFrame } from './queue/frames.ts';
 
 const { notEct, ect0, ect1, ce } = Ecn;
 

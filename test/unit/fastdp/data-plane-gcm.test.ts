@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { SendKeys } from '../../../fastdp/keys/aead-keys.js';
-import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.js';
-import { toHex } from '../../../lib/core/bytes.js';
-import { PORT } from '../../sim/world/data-planes.js';
-import { MAC_A, MAC_B } from '../../sim/world/frames.js';
-import { type DataPlanePair, exchangeArp, NAME_A, pair, udp } from '../../sim/world/two-planes.js';
+import { SendKeys } from '../../../fastdp/keys/aead-keys.ts';
+import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.ts';
+import { toHex } from '../../../lib/core/bytes.ts';
+import { PORT } from '../../sim/world/data-planes.ts';
+import { MAC_A, MAC_B } from '../../sim/world/frames.ts';
+import { type DataPlanePair, exchangeArp, NAME_A, pair, udp } from '../../sim/world/two-planes.ts';
 
 /**
  * Sends 1,000 frames in each direction, in batches, and rekeys while frames are in flight. The

@@ -1,10 +1,10 @@
 /** Tests GSO frames and partial checksums between data planes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GsoFrameSegmenter } from '../../../fastdp/io/offload/gso-frame-segmenter.js';
-import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
-import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
-import { MAC_B } from '../../sim/world/frames.js';
+import { GsoFrameSegmenter } from '../../../fastdp/io/offload/gso-frame-segmenter.ts';
+import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.ts';
+import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.ts';
+import { MAC_B } from '../../sim/world/frames.ts';
 import {
   ALL_CIPHERS,
   arp,
@@ -14,15 +14,15 @@ import {
   NAME_B,
   NAME_C,
   pair,
-} from '../../sim/world/two-planes.js';
-import { fc } from '../../support/fast-check.js';
+} from '../../sim/world/two-planes.ts';
+import { fc } from '../../support/fast-check.ts';
 import {
   buildGsoFrame,
   buildIpFrame,
   type GsoFrameSpec,
   hexList,
   pseudoHeaderSum,
-} from './io/offload/frames.js';
+} from './io/offload/frames.ts';
 
 /** Builds the expected segments of a GSO frame independently, with complete checksums. */
 function segmentsOf({ payload, segmentBytes, ...spec }: GsoFrameSpec): Uint8Array[] {

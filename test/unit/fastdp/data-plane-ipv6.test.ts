@@ -1,8 +1,8 @@
 /** Tests the data plane over an IPv6 underlay and over a dual-stack underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv6Packet, MAC_A, MAC_BROADCAST } from '../../sim/world/frames.js';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
+import { ethernet, ipv6Packet, MAC_A, MAC_BROADCAST } from '../../sim/world/frames.ts';
 import {
   ALL_CIPHERS,
   arp,
@@ -14,7 +14,7 @@ import {
   NAME_C,
   pair,
   udp,
-} from '../../sim/world/two-planes.js';
+} from '../../sim/world/two-planes.ts';
 
 const overIpv6 = (change: (network: DataPlaneNetwork) => void = () => {}) => {
   return (network: DataPlaneNetwork): void => {

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
+import { DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -13,7 +13,7 @@ import {
   MAC_A,
   MAC_B,
   MAC_BROADCAST,
-} from '../../sim/world/frames.js';
+} from '../../sim/world/frames.ts';
 import {
   arp,
   type DataPlanePair,
@@ -23,7 +23,7 @@ import {
   NAME_B,
   pair,
   udp,
-} from '../../sim/world/two-planes.js';
+} from '../../sim/world/two-planes.ts';
 
 test('an oversized packet triggers an ICMP error if DF is set, and is fragmented otherwise', () => {
   const here = pair('nacl', (network) => {

@@ -1,14 +1,14 @@
 /** Tests complete data planes connected by a simulated underlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../lib/core/ip.js';
+import { parseIp } from '../../../lib/core/ip.ts';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,
   PORT,
   setRoutes,
-} from '../../sim/world/data-planes.js';
-import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
+} from '../../sim/world/data-planes.ts';
+import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.ts';
 import {
   ALL_CIPHERS,
   arp,
@@ -19,7 +19,7 @@ import {
   NAME_C,
   pair,
   udp,
-} from '../../sim/world/two-planes.js';
+} from '../../sim/world/two-planes.ts';
 
 test('a connection is established and discovers its MTU within 500 ms', () => {
   for (const [cipher, attributes] of [

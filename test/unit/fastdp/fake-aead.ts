@@ -1,6 +1,6 @@
 /** An AEAD wrapper that lets tests inspect the use of keys and nonces. */
-import { toHex } from '../../../lib/core/bytes.js';
-import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.js';
+import { toHex } from '../../../lib/core/bytes.ts';
+import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.ts';
 
 /**
  * Wraps an AEAD factory to record every nonce used and to count the cipher contexts not yet

@@ -1,14 +1,14 @@
 /** Tests loop suppression while routers have inconsistent views of the topology. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LOOP_DETECTION_WINDOW_MS } from '../../../fastdp/forwarding-loop-detector.js';
-import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
-import { writeU16 } from '../../../fastdp/packet/datagram-layout.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import type { DataCipher } from '../../../mesh/overlay-transport.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
-import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
-import { KEY } from '../../sim/world/two-planes.js';
+import { LOOP_DETECTION_WINDOW_MS } from '../../../fastdp/forwarding-loop-detector.ts';
+import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.ts';
+import { writeU16 } from '../../../fastdp/packet/datagram-layout.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
+import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.ts';
+import { KEY } from '../../sim/world/two-planes.ts';
 
 const FRAME = ethernet(0x88b5, new Uint8Array(60).fill(7), MAC_A, MAC_BROADCAST);
 

@@ -4,22 +4,22 @@
  * by the counters.
  */
 import { test } from 'node:test';
-import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.js';
-import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.js';
+import { DROP_REASON_NAMES } from '../../../fastdp/drop-reason.ts';
+import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.ts';
 import {
   writeEncapsulationHeader,
   writeU16,
   writeU48,
-} from '../../../fastdp/packet/datagram-layout.js';
-import { concatBytes } from '../../../lib/core/bytes.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+} from '../../../fastdp/packet/datagram-layout.ts';
+import { concatBytes } from '../../../lib/core/bytes.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import {
   DataPlaneNetwork,
   type DataPlaneNode,
   PORT,
   setRoutes,
-} from '../../sim/world/data-planes.js';
+} from '../../sim/world/data-planes.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -29,7 +29,7 @@ import {
   MAC_BROADCAST,
   MAC_C,
   vlanTaggedFrame,
-} from '../../sim/world/frames.js';
+} from '../../sim/world/frames.ts';
 import {
   ALL_CIPHERS,
   arp,
@@ -41,9 +41,9 @@ import {
   NAME_C,
   pair,
   udp,
-} from '../../sim/world/two-planes.js';
-import { assertGolden, showBytes } from '../../support/golden.js';
-import { buildGsoFrame } from './io/offload/frames.js';
+} from '../../sim/world/two-planes.ts';
+import { assertGolden, showBytes } from '../../support/golden.ts';
+import { buildGsoFrame } from './io/offload/frames.ts';
 
 const SECOND = 1_000;
 const MINUTE = 60 * SECOND;

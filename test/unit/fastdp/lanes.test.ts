@@ -4,15 +4,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MacTable } from '../../../fastdp/mac-table.js';
-import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/shared-mac-table-reader.js';
-import { toHex } from '../../../lib/core/bytes.js';
-import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.js';
-import { MAX_LANES } from '../../../lib/core/limits.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.js';
-import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.js';
-import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
+import { MacTable } from '../../../fastdp/mac-table.ts';
+import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/shared-mac-table-reader.ts';
+import { toHex } from '../../../lib/core/bytes.ts';
+import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.ts';
+import { MAX_LANES } from '../../../lib/core/limits.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { aead, DataPlaneNetwork, setRoutes } from '../../sim/world/data-planes.ts';
+import { MAC_A, MAC_B, MAC_C } from '../../sim/world/frames.ts';
+import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.ts';
 
 const A = NAME_A as PeerName;
 const B = NAME_B as PeerName;

@@ -1,9 +1,9 @@
 /** Tests the rate of link quality probes on a host with many links, and after traffic ends. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Link } from '../../../fastdp/link/link.js';
-import { LinkQuality, QUALITY_TICK_MS } from '../../../fastdp/link/link-quality.js';
-import { LinkQualityMonitor } from '../../../fastdp/link/quality-monitor.js';
+import type { Link } from '../../../fastdp/link/link.ts';
+import { LinkQuality, QUALITY_TICK_MS } from '../../../fastdp/link/link-quality.ts';
+import { LinkQualityMonitor } from '../../../fastdp/link/quality-monitor.ts';
 
 test('a lossy uplink with 200 active links carries fewer than 100 probes per second', () => {
   let nowMs = 0;

@@ -4,11 +4,11 @@ import { test } from 'node:test';
 import {
   type BpfMacMapOperations,
   BpfMacTableMirror,
-} from '../../../fastdp/kernel/mac-table-mirror.js';
-import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.js';
-import { fc } from '../../support/fast-check.js';
+} from '../../../fastdp/kernel/mac-table-mirror.ts';
+import { MAC_MOVE_HOLD_DOWN_MS, MacTable } from '../../../fastdp/mac-table.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.ts';
+import { fc } from '../../support/fast-check.ts';
 
 const LOCAL = 1 as PeerName;
 const P = 2 as PeerName;

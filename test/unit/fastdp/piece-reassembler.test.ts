@@ -1,14 +1,14 @@
 /** Tests the reassembly of datagrams whose pieces arrive separately, as they do from a real NIC. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../fastdp/counters.js';
-import { PieceReassembler } from '../../../fastdp/inbound/piece-reassembler.js';
-import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.ts';
+import { PieceReassembler } from '../../../fastdp/inbound/piece-reassembler.ts';
+import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.ts';
 import {
   cutIntoPieces,
   DATAGRAM_NUMBERS,
   PIECE_HEADER_BYTES,
-} from '../../../fastdp/packet/pieces.js';
+} from '../../../fastdp/packet/pieces.ts';
 
 const PIECE_BYTES = 100;
 

@@ -1,10 +1,10 @@
 /** Tests the guard, above all with the packets that e2e/rules/publications does not send. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PublishedPortGuard } from '../../../fastdp/published-port-guard.js';
-import { parseCidr, parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { EtherType, ethernet, ipv4, ipv6, Protocol, udp } from '../../support/traffic/frames.js';
+import { PublishedPortGuard } from '../../../fastdp/published-port-guard.ts';
+import { parseCidr, parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { EtherType, ethernet, ipv4, ipv6, Protocol, udp } from '../../support/traffic/frames.ts';
 
 const [SERVER, OTHER, UNPROVEN] = [1, 2, -1] as [PeerName, PeerName, PeerName];
 const MACS = { from: '02:00:00:00:00:01', to: '02:00:00:00:00:02' };

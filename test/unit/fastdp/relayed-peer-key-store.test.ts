@@ -1,12 +1,12 @@
 /** Tests the limits on the keys and queued frames kept for relayed peers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../fastdp/counters.js';
-import { DropReason } from '../../../fastdp/drop-reason.js';
-import { RelayedPeerKeyStore } from '../../../fastdp/relayed-peer-key-store.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { aead } from '../../sim/world/data-planes.js';
-import { RecordingAead } from './fake-aead.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.ts';
+import { DropReason } from '../../../fastdp/drop-reason.ts';
+import { RelayedPeerKeyStore } from '../../../fastdp/relayed-peer-key-store.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { aead } from '../../sim/world/data-planes.ts';
+import { RecordingAead } from './fake-aead.ts';
 
 const LOCAL = 1 as PeerName;
 const FRAME = { buffer: new Uint8Array(60), offset: 0, bytes: 60 };

@@ -7,11 +7,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.js';
-import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/peer-pair-keyring.js';
-import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { frameRecord } from '../../fuzz/data-plane-rig.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
+import { makeVni } from '../../../fastdp/kernel/bpf-map-layout.ts';
+import { END_TO_END_REKEY_INTERVAL_MS } from '../../../fastdp/keys/peer-pair-keyring.ts';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { frameRecord } from '../../fuzz/data-plane-rig.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -19,9 +19,9 @@ import {
   MAC_A,
   MAC_B,
   MAC_BROADCAST,
-} from '../../sim/world/frames.js';
-import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.js';
-import { buildIpFrame } from './io/offload/frames.js';
+} from '../../sim/world/frames.ts';
+import { arp, KEY, NAME_A, NAME_B, NAME_C, udp } from '../../sim/world/two-planes.ts';
+import { buildIpFrame } from './io/offload/frames.ts';
 
 const MARKER = 'a marker that both workloads send';
 const MINUTE = 60_000;

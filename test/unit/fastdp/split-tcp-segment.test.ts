@@ -1,9 +1,9 @@
 /** Tests that a TCP segment which exceeds the path MTU arrives in pieces. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ethernet } from '../../sim/world/frames.js';
-import { exchangeArp, pair } from '../../sim/world/two-planes.js';
-import { EtherType, ipv4, ipv6, Protocol, tcp } from '../../support/traffic/frames.js';
+import { ethernet } from '../../sim/world/frames.ts';
+import { exchangeArp, pair } from '../../sim/world/two-planes.ts';
+import { EtherType, ipv4, ipv6, Protocol, tcp } from '../../support/traffic/frames.ts';
 
 const [ACK, FIN] = [0x10, 0x01];
 const DATA = Buffer.from(Array.from({ length: 1450 }, (_, at) => at % 251));

@@ -1,10 +1,10 @@
 /** Tests two data planes that fall back to their TCP session when UDP is blocked. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { TcpBacklog } from '../../../fastdp/io/tcp-backlog.js';
-import { SHARED_FLOW } from '../../../fastdp/link/tcp-flow-labeller.js';
-import { MAC_A, MAC_B } from '../../sim/world/frames.js';
-import { type DataPlanePair, exchangeArp, pair, udp } from '../../sim/world/two-planes.js';
+import { TcpBacklog } from '../../../fastdp/io/tcp-backlog.ts';
+import { SHARED_FLOW } from '../../../fastdp/link/tcp-flow-labeller.ts';
+import { MAC_A, MAC_B } from '../../sim/world/frames.ts';
+import { type DataPlanePair, exchangeArp, pair, udp } from '../../sim/world/two-planes.ts';
 
 function connect(udpLoss: number, hasTcpFallback = true): DataPlanePair {
   const planes = pair('aes-256-gcm', (network) => {

@@ -5,13 +5,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlane } from '../../../fastdp/data-plane.js';
-import { fromHex, toHex } from '../../../lib/core/bytes.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { SocketAddress } from '../../../lib/core/socket-address.js';
-import { aead, FakeDatagrams, FakeTap, plainSecretbox } from '../../sim/world/data-planes.js';
-import { loadVectors } from '../../support/vectors.js';
-import { nameFromHex, type VectorFrame, vectorFrameBytes } from './bytes.js';
+import { DataPlane } from '../../../fastdp/data-plane.ts';
+import { fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../lib/core/socket-address.ts';
+import { aead, FakeDatagrams, FakeTap, plainSecretbox } from '../../sim/world/data-planes.ts';
+import { loadVectors } from '../../support/vectors.ts';
+import { nameFromHex, type VectorFrame, vectorFrameBytes } from './bytes.ts';
 
 interface Datagram {
   readonly at_ms: number;

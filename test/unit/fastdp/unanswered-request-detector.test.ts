@@ -1,9 +1,9 @@
 /** Tests which ARP requests count as unanswered. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { UnansweredRequestDetector } from '../../../fastdp/outbound/unanswered-request-detector.js';
-import { Frame, parseFrame } from '../../../fastdp/packet/frame.js';
-import { fromHex } from '../../../lib/core/bytes.js';
+import { UnansweredRequestDetector } from '../../../fastdp/outbound/unanswered-request-detector.ts';
+import { Frame, parseFrame } from '../../../fastdp/packet/frame.ts';
+import { fromHex } from '../../../lib/core/bytes.ts';
 
 /** Returns the times at which the detector reports. Each request is a time and two last octets. */
 function detect(...requests: [atMs: number, sender: number, target: number][]): number[] {

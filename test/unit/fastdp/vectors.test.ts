@@ -5,20 +5,20 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../fastdp/counters.js';
-import { DropReason } from '../../../fastdp/drop-reason.js';
-import { openDatagram } from '../../../fastdp/inbound/open-datagram.js';
-import { Link } from '../../../fastdp/link/link.js';
-import { OutboundDatagramBuilder } from '../../../fastdp/outbound/datagram-builder.js';
-import { fragmentFrame } from '../../../fastdp/outbound/fragment.js';
-import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.js';
-import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.js';
-import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp-errors.js';
-import { fromHex, toHex } from '../../../lib/core/bytes.js';
-import { formatMac, type Mac } from '../../../lib/core/mac.js';
-import { UNKNOWN_PEER } from '../../../lib/core/peer-name.js';
-import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.js';
-import { loadVectors } from '../../support/vectors.js';
+import { DataPlaneCounters } from '../../../fastdp/counters.ts';
+import { DropReason } from '../../../fastdp/drop-reason.ts';
+import { openDatagram } from '../../../fastdp/inbound/open-datagram.ts';
+import { Link } from '../../../fastdp/link/link.ts';
+import { OutboundDatagramBuilder } from '../../../fastdp/outbound/datagram-builder.ts';
+import { fragmentFrame } from '../../../fastdp/outbound/fragment.ts';
+import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.ts';
+import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.ts';
+import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp-errors.ts';
+import { fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { formatMac, type Mac } from '../../../lib/core/mac.ts';
+import { UNKNOWN_PEER } from '../../../lib/core/peer-name.ts';
+import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.ts';
+import { loadVectors } from '../../support/vectors.ts';
 import {
   fromBase64,
   makeReceivedDatagram,
@@ -26,7 +26,7 @@ import {
   sleeveVectors,
   type VectorFrame,
   vectorFrameBytes,
-} from './bytes.js';
+} from './bytes.ts';
 
 interface Shape {
   readonly sender: string;

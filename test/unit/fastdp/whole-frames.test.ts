@@ -4,24 +4,24 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LinkControlMessageType } from '../../../fastdp/link/reachability-monitor.js';
-import { Ecn, readEcn } from '../../../fastdp/packet/ecn.js';
-import { GsoFrame } from '../../../fastdp/packet/gso-frame.js';
-import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.js';
+import { LinkControlMessageType } from '../../../fastdp/link/reachability-monitor.ts';
+import { Ecn, readEcn } from '../../../fastdp/packet/ecn.ts';
+import { GsoFrame } from '../../../fastdp/packet/gso-frame.ts';
+import { PartialChecksum } from '../../../fastdp/packet/partial-checksum.ts';
 import {
   cutIntoPieces,
   DATAGRAM_NUMBERS,
   joinPieces,
   maxCuttableBytes,
   pieceOverheadBytes,
-} from '../../../fastdp/packet/pieces.js';
-import { TCP } from '../../../fastdp/packet/transport-protocol.js';
-import { parseCidr } from '../../../lib/core/ip.js';
-import type { DataCipher } from '../../../mesh/overlay-transport.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.js';
-import { type DataPlanePair, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.js';
-import { fc } from '../../support/fast-check.js';
-import { buildGsoFrame, buildIpFrame, type GsoFrameSpec } from './io/offload/frames.js';
+} from '../../../fastdp/packet/pieces.ts';
+import { TCP } from '../../../fastdp/packet/transport-protocol.ts';
+import { parseCidr } from '../../../lib/core/ip.ts';
+import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
+import { type DataPlanePair, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.ts';
+import { fc } from '../../support/fast-check.ts';
+import { buildGsoFrame, buildIpFrame, type GsoFrameSpec } from './io/offload/frames.ts';
 
 const payloadOf = (bytes: number, seed = 0): Uint8Array =>
   Uint8Array.from({ length: bytes }, (_, i) => ((i * 31) >>> 3) + seed);

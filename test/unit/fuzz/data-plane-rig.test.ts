@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { DataPlaneRig } from '../../fuzz/data-plane-rig.js';
-import { GuardedBuffer } from '../../fuzz/guarded-ports.js';
-import { DATA_PLANE_ATTACKS, ROUTER_CIPHERS } from '../../fuzz/targets-sleeve.js';
+import { DataPlaneRig } from '../../fuzz/data-plane-rig.ts';
+import { GuardedBuffer } from '../../fuzz/guarded-ports.ts';
+import { DATA_PLANE_ATTACKS, ROUTER_CIPHERS } from '../../fuzz/targets-sleeve.ts';
 
 function runSeeds(name: keyof typeof DATA_PLANE_ATTACKS) {
   const rig = new DataPlaneRig('aes-256-gcm', ROUTER_CIPHERS);
@@ -33,8 +33,8 @@ test('a native write one byte past a guarded buffer kills the process', () => {
   const url = (path: string) => JSON.stringify(new URL(path, import.meta.url));
   const fill = (bytes: number) => {
     const script = `
-      import { GuardedBuffer } from ${url('../../fuzz/guarded-ports.js')};
-      import { declareCFunction } from ${url('../../../lib/sys/libc.js')};
+      import { GuardedBuffer } from ${url('../../fuzz/guarded-ports.ts')};
+      import { declareCFunction } from ${url('../../../lib/sys/libc.ts')};
       const memset = declareCFunction('uintptr_t memset(void*, int, size_t)');
       memset(new GuardedBuffer().take(101).bytes, 1, ${bytes});`;
     const node = [process.execPath, '--input-type=module', '-e', script];

@@ -1,7 +1,7 @@
 /** Tests that fuzz inputs are reproducible from their seed number and bounded in size. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MAX_INPUT_BYTES, Mutator } from '../../fuzz/mutator.js';
+import { MAX_INPUT_BYTES, Mutator } from '../../fuzz/mutator.ts';
 
 const seeds = [Buffer.from('a first seed of some length'), Buffer.from('and another')];
 

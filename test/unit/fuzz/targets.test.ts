@@ -6,9 +6,9 @@
  * @tools aegis
  */
 import { test } from 'node:test';
-import { loadTargets } from '../../fuzz/load-targets.js';
-import { Mutator } from '../../fuzz/mutator.js';
-import { searchSize } from '../../support/thoroughness.js';
+import { loadTargets } from '../../fuzz/load-targets.ts';
+import { Mutator } from '../../fuzz/mutator.ts';
+import { searchSize } from '../../support/thoroughness.ts';
 
 const INPUTS = searchSize(300, 20_000);
 

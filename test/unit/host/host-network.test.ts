@@ -2,17 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { HostNetwork } from '../../../host/host-network.js';
-import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.js';
-import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
-import { WeaveError } from '../../../lib/core/errors.js';
-import { parseCidr } from '../../../lib/core/ip.js';
-import { createContainerEngines } from '../../../workloads/registry/container-inspector.js';
-import { newHealth, testEnv } from '../../support/env.js';
-import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.js';
-import { problemLines } from '../../support/problems.js';
-import { requireNetns } from '../../support/requirements.js';
-import { addNetns } from '../lib/sys/netns-lab.js';
+import { HostNetwork } from '../../../host/host-network.ts';
+import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.ts';
+import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.ts';
+import { WeaveError } from '../../../lib/core/errors.ts';
+import { parseCidr } from '../../../lib/core/ip.ts';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { newHealth, testEnv } from '../../support/env.ts';
+import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.ts';
+import { problemLines } from '../../support/problems.ts';
+import { requireNetns } from '../../support/requirements.ts';
+import { addNetns } from '../lib/sys/netns-lab.ts';
 
 const EXPOSED = '10.2.1.100/24';
 

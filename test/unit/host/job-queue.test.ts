@@ -1,7 +1,7 @@
 /** Tests that the job queue preserves order, isolates failures and limits its length. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { JobQueue } from '../../../host/job-queue.js';
+import { JobQueue } from '../../../host/job-queue.ts';
 
 test('queued jobs run one at a time and in order, even if some fail', async () => {
   const queue = new JobQueue(10);

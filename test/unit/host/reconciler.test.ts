@@ -1,14 +1,14 @@
 /** Tests how the reconciler applies, keeps and retries the features' plans. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { TABLES } from '../../../host/firewall/layout.js';
-import { HostNetwork } from '../../../host/host-network.js';
-import type { KernelPlan, Planner } from '../../../host/reconciler/kernel-plan.js';
-import { fake, testContext } from '../../support/context.js';
-import { testEnv } from '../../support/env.js';
-import { hostNetworkContext } from '../../support/fakes/host-store.js';
-import { withFakeNftables } from '../../support/fakes/nftables.js';
-import { waitFor } from '../../support/wait.js';
+import { TABLES } from '../../../host/firewall/layout.ts';
+import { HostNetwork } from '../../../host/host-network.ts';
+import type { KernelPlan, Planner } from '../../../host/reconciler/kernel-plan.ts';
+import { fake, testContext } from '../../support/context.ts';
+import { testEnv } from '../../support/env.ts';
+import { hostNetworkContext } from '../../support/fakes/host-store.ts';
+import { withFakeNftables } from '../../support/fakes/nftables.ts';
+import { waitFor } from '../../support/wait.ts';
 
 /** Adds a planner that drops the port `input.port`. `kernel.scripts` are the accepted transactions. */
 function setUp(t: TestContext, overrides: Partial<Planner<KernelPlan>> = {}, hasTables = false) {

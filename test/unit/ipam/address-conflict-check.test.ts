@@ -1,7 +1,7 @@
 /** Tests the timers of the address conflict check. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AddressConflictCheck } from '../../../ipam/address-conflict-check.js';
+import { AddressConflictCheck } from '../../../ipam/address-conflict-check.ts';
 
 test('the address conflict check always schedules its timer in the future, even with fractional milliseconds', () => {
   const inputs = {

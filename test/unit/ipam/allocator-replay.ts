@@ -2,31 +2,31 @@
  * Replays events recorded from Weave Net 2 on v3 allocators, and compares the results step by step.
  */
 import assert from 'node:assert/strict';
-import { Allocator } from '../../../ipam/allocator.js';
-import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/allocator-types.js';
+import { Allocator } from '../../../ipam/allocator.ts';
+import type { IpamAction, IpamPeerInfo, IpamSnapshot } from '../../../ipam/allocator-types.ts';
 import {
   decodeIpamState,
   decodeIpamUnicast,
   encodeIpamState,
   encodeIpamUnicast,
-} from '../../../ipam/peers/message-codec.js';
+} from '../../../ipam/peers/message-codec.ts';
 import {
   formatIpv4,
   formatIpv4Cidr,
   type Ipv4,
   parseIpv4,
   parseIpv4Cidr,
-} from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
-import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.js';
-import { type RangeVector, type RingVector, rangeFromVector } from './ring/ring-vectors.js';
+} from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { WorkloadRegistry } from '../../../workloads/registry/workload-registry.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
+import { LEGACY_IPAM_TUNING } from '../../support/legacy-ipam-tuning.ts';
+import { type RangeVector, type RingVector, rangeFromVector } from './ring/ring-vectors.ts';
 import {
   type GossipStateVector,
   gossipStateFromVector,
   gossipStateToVector,
-} from './state-text.js';
+} from './state-text.ts';
 
 export interface RecordedMessage {
   readonly id: number;

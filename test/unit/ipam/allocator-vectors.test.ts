@@ -1,8 +1,8 @@
 /** Compares the allocator, event by event, with runs recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { loadVectors } from '../../support/vectors.js';
-import { AllocatorReplay, type RecordedScenario } from './allocator-replay.js';
+import { loadVectors } from '../../support/vectors.ts';
+import { AllocatorReplay, type RecordedScenario } from './allocator-replay.ts';
 
 const { scenarios } = loadVectors<{ scenarios: RecordedScenario[] }>('ipam/allocator.json');
 

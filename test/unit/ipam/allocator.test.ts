@@ -4,15 +4,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AllocationState } from '../../../ipam/allocation/allocation-state.js';
-import { encodeIpamUnicast } from '../../../ipam/peers/message-codec.js';
-import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.js';
-import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.js';
-import type { Mac } from '../../../lib/core/mac.js';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
+import { AllocationState } from '../../../ipam/allocation/allocation-state.ts';
+import { encodeIpamUnicast } from '../../../ipam/peers/message-codec.ts';
+import { MAX_UNMANAGED_ADDRESSES } from '../../../ipam/space/unmanaged-addresses.ts';
+import { DEFAULT_IPAM_TUNING } from '../../../ipam/tuning.ts';
+import type { Mac } from '../../../lib/core/mac.ts';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { IpamRig } from '../../sim/world/ipam-rig.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
 
 const SECOND = 1000;
 

@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { IpamRig, type IpamRigOptions } from '../../sim/world/ipam-rig.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
+import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { IpamRig, type IpamRigOptions } from '../../sim/world/ipam-rig.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
 
 const MINUTE = 60_000;
 

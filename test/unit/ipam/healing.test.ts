@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RingEntry } from '../../../ipam/allocator-types.js';
+import type { RingEntry } from '../../../ipam/allocator-types.ts';
 import {
   decodeIpamState,
   encodeIpamState,
   encodeIpamUnicast,
   MAX_RING_ENTRIES,
-} from '../../../ipam/peers/message-codec.js';
-import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.js';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { HostKeys } from '../../sim/world/host-keys.js';
-import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
+} from '../../../ipam/peers/message-codec.ts';
+import { MAX_RING_ENTRY_VERSION } from '../../../ipam/ring/ring.ts';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { HostKeys } from '../../sim/world/host-keys.ts';
+import { IpamRig } from '../../sim/world/ipam-rig.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;

@@ -1,7 +1,7 @@
 /** Tests automatic takeovers between hosts whose `--ipalloc-reclaim-after` settings differ. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { IpamRig } from '../../sim/world/ipam-rig.js';
+import { IpamRig } from '../../sim/world/ipam-rig.ts';
 
 const MINUTE = 60_000;
 

@@ -3,9 +3,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamFailure } from '../../../ipam/allocator-types.js';
-import { IpamRig } from '../../sim/world/ipam-rig.js';
-import { ipamCheckLines } from '../../support/ipam-advice.js';
+import type { IpamFailure } from '../../../ipam/allocator-types.ts';
+import { IpamRig } from '../../sim/world/ipam-rig.ts';
+import { ipamCheckLines } from '../../support/ipam-advice.ts';
 
 const SECOND = 1000;
 const MINUTE = 60 * SECOND;

@@ -5,8 +5,8 @@ import type {
   IpamSnapshot,
   IpamStateDelta,
   StoredAllocation,
-} from '../../../ipam/allocator-types.js';
-import { mergeIpamChanges } from '../../../ipam/snapshot.js';
+} from '../../../ipam/allocator-types.ts';
+import { mergeIpamChanges } from '../../../ipam/snapshot.ts';
 
 const holder = (ident: string, watched = false): StoredAllocation => ({
   ident,

@@ -1,10 +1,10 @@
 /** Converts IPAM gossip state to and from the format of the test vectors. */
 
-import type { IpamGossipState } from '../../../ipam/peers/message-codec.js';
-import type { PaxosNodeEntry, PaxosProposalId } from '../../../ipam/ring/paxos.js';
-import { formatIpv4 } from '../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.js';
-import { type RingVector, ringFromVector } from './ring/ring-vectors.js';
+import type { IpamGossipState } from '../../../ipam/peers/message-codec.ts';
+import type { PaxosNodeEntry, PaxosProposalId } from '../../../ipam/ring/paxos.ts';
+import { formatIpv4 } from '../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { type RingVector, ringFromVector } from './ring/ring-vectors.ts';
 
 interface ProposalText {
   readonly name: string;

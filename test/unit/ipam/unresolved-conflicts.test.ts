@@ -1,8 +1,8 @@
 /** Checks when conflicts with other peers' IPAM rings stop being reported. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { UnresolvedRingConflicts } from '../../../ipam/peers/unresolved-conflicts.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
+import { UnresolvedRingConflicts } from '../../../ipam/peers/unresolved-conflicts.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 
 test('a rejected ring is forgotten as soon as its peer has shut down', () => {
   const departed = 1 as PeerName;

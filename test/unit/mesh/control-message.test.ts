@@ -1,18 +1,18 @@
 /** Tests encoding and decoding of control messages against Weave Net 2 test vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.js';
-import { DecodeError } from '../../../lib/core/errors.js';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.js';
+import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../lib/core/errors.ts';
+import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-} from '../../../mesh/control-message.js';
-import { fc } from '../../support/fast-check.js';
-import { loadVectors } from '../../support/vectors.js';
+} from '../../../mesh/control-message.ts';
+import { fc } from '../../support/fast-check.ts';
+import { loadVectors } from '../../support/vectors.ts';
 
 interface Case {
   name: string;

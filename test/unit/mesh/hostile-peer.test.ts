@@ -4,20 +4,20 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { MAX_PEERS } from '../../../lib/core/limits.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { encodeGossip } from '../../../mesh/control-message.js';
-import { Connection } from '../../../mesh/peer/connection.js';
-import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.js';
-import type { PeerEntry } from '../../../mesh/topology/peer-entry.js';
-import { PeerTable } from '../../../mesh/topology/peer-table.js';
-import { newMesh } from '../../sim/world/new-mesh.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
-import { SimChannel } from '../../sim/world/sim-channel.js';
-import { fc } from '../../support/fast-check.js';
-import { hostKeyOf } from '../../support/members.js';
-import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.js';
+import { concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { MAX_PEERS } from '../../../lib/core/limits.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { encodeGossip } from '../../../mesh/control-message.ts';
+import { Connection } from '../../../mesh/peer/connection.ts';
+import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
+import type { PeerEntry } from '../../../mesh/topology/peer-entry.ts';
+import { PeerTable } from '../../../mesh/topology/peer-table.ts';
+import { newMesh } from '../../sim/world/new-mesh.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
+import { SimChannel } from '../../sim/world/sim-channel.ts';
+import { fc } from '../../support/fast-check.ts';
+import { hostKeyOf } from '../../support/members.ts';
+import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.ts';
 
 const localName = 1 as PeerName;
 const remoteName = 2 as PeerName;

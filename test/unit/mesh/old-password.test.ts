@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { Connection } from '../../../mesh/peer/connection.js';
-import { newMesh } from '../../sim/world/new-mesh.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
-import { membersOf } from '../../support/members.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { Connection } from '../../../mesh/peer/connection.ts';
+import { newMesh } from '../../sim/world/new-mesh.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
+import { membersOf } from '../../support/members.ts';
 
 const password = encodeUtf8('wfvAwt7sj');
 

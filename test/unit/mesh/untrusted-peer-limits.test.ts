@@ -4,26 +4,26 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../lib/core/bytes.js';
-import { type Logger, RateLimitedLog, silentLogger } from '../../../lib/core/log.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { Gossip, MAX_RELAY_ONLY_CHANNELS } from '../../../mesh/gossip/gossip.js';
-import type { MeshAction } from '../../../mesh/mesh-types.js';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { type Logger, RateLimitedLog, silentLogger } from '../../../lib/core/log.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { Gossip, MAX_RELAY_ONLY_CHANNELS } from '../../../mesh/gossip/gossip.ts';
+import type { MeshAction } from '../../../mesh/mesh-types.ts';
 import {
   ACCEPT_INTERVAL_MS,
   ACCEPT_RATE_LIMIT_BURST,
   AcceptRateLimiter,
   MAX_QUEUED_CONNECTION_BUFFER_BYTES,
   MAX_QUEUED_CONNECTIONS,
-} from '../../../mesh/peer/accept-rate-limiter.js';
+} from '../../../mesh/peer/accept-rate-limiter.ts';
 import {
   MAX_REMEMBERED_REFUSALS,
   REFUSAL_RETENTION_MS,
   RefusedConnectionLog,
-} from '../../../mesh/peer/refused-connection-log.js';
-import { MAX_INBOUND_HANDSHAKES } from '../../../mesh/peer/session-table.js';
-import { newMesh } from '../../sim/world/new-mesh.js';
-import { SeededRandom } from '../../sim/world/seeded-random.js';
+} from '../../../mesh/peer/refused-connection-log.ts';
+import { MAX_INBOUND_HANDSHAKES } from '../../../mesh/peer/session-table.ts';
+import { newMesh } from '../../sim/world/new-mesh.ts';
+import { SeededRandom } from '../../sim/world/seeded-random.ts';
 
 const inbound = (connId: number) => ({
   connId,

@@ -7,11 +7,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
-import { formatPublication } from '../../../features/publications/publication.js';
-import { RequestError } from '../../../lib/core/errors.js';
-import { fc } from '../../support/fast-check.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { CommandNetwork, MACHINES } from './command-order/command-network.js';
+import { formatPublication } from '../../../features/publications/publication.ts';
+import { RequestError } from '../../../lib/core/errors.ts';
+import { fc } from '../../support/fast-check.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { CommandNetwork, MACHINES } from './command-order/command-network.ts';
 
 /** Commands of every kind, chosen to share their names, hosts and ports. */
 const COMMANDS = [

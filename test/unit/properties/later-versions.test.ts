@@ -2,31 +2,31 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeRuleNameNotices } from '../../../features/access/names/rule-name-notices.js';
-import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.js';
-import { accessStateSchema } from '../../../features/access/state.js';
-import { NetworkDirectory } from '../../../features/docker/network-directory.js';
-import { encodeNetworkEntries } from '../../../features/docker/network-entry.js';
-import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.js';
-import { gatewayStateSchema } from '../../../features/gateway/state.js';
-import { ByteWriter, concatBytes, encodeUtf8 } from '../../../lib/core/bytes.js';
-import { SigningKey } from '../../../lib/core/crypto/host-key.js';
-import { parseCidr, parseIp } from '../../../lib/core/ip.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { hostHolder } from '../../../mesh/members/grants.js';
-import type { NetworkMembership } from '../../../mesh/members/network-membership.js';
-import { decodeTrustRecord } from '../../../mesh/members/trust-record.js';
-import { testContext } from '../../support/context.js';
-import { testEnv } from '../../support/env.js';
-import { networkPassword } from '../../support/members.js';
+import { decodeRuleNameNotices } from '../../../features/access/names/rule-name-notices.ts';
+import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { accessStateSchema } from '../../../features/access/state.ts';
+import { NetworkDirectory } from '../../../features/docker/network-directory.ts';
+import { encodeNetworkEntries } from '../../../features/docker/network-entry.ts';
+import { RouteApprovals } from '../../../features/gateway/lan/route-approvals.ts';
+import { gatewayStateSchema } from '../../../features/gateway/state.ts';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
+import { parseCidr, parseIp } from '../../../lib/core/ip.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { hostHolder } from '../../../mesh/members/grants.ts';
+import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
+import { decodeTrustRecord } from '../../../mesh/members/trust-record.ts';
+import { testContext } from '../../support/context.ts';
+import { testEnv } from '../../support/env.ts';
+import { networkPassword } from '../../support/members.ts';
 import {
   authorityOf,
   createAdmin,
   MemoryState,
   POLICY_PASSWORD,
-} from '../../support/policy-authority.js';
-import { problemLines } from '../../support/problems.js';
-import { rulesContext } from '../../support/rules-context.js';
+} from '../../support/policy-authority.ts';
+import { problemLines } from '../../support/problems.ts';
+import { rulesContext } from '../../support/rules-context.ts';
 
 const CA = new SigningKey(networkPassword(POLICY_PASSWORD).caSeed);
 const [RULE, ROUTE] = [3, 4];

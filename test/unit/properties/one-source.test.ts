@@ -7,31 +7,31 @@
 import assert from 'node:assert/strict';
 import { resolve } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { parseLaunchRequest } from '../../../cli/commands/launch.js';
-import { findDbPrefix } from '../../../cli/io/configured-db-prefix.js';
-import { usesHostConfigFile } from '../../../cli/io/launch-daemon.js';
-import { stripLaunchSettings } from '../../../cli/io/launch-settings.js';
+import { parseLaunchRequest } from '../../../cli/commands/launch.ts';
+import { findDbPrefix } from '../../../cli/io/configured-db-prefix.ts';
+import { usesHostConfigFile } from '../../../cli/io/launch-daemon.ts';
+import { stripLaunchSettings } from '../../../cli/io/launch-settings.ts';
 import {
   DEFAULT_CONFIG_PATH,
   DEFAULT_PASSWORD_PATH,
-} from '../../../lib/api/host-resource-names.js';
-import { NETWORK_WIDE_OPTION_NAMES } from '../../../lib/api/join/join-endpoints.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import type { OptionSpec } from '../../../lib/core/option-spec.js';
-import type { Problem } from '../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../lib/core/problems.js';
-import { buildDashboardOverview } from '../../../lib/health/build-overview.js';
-import { problemsOf } from '../../../lib/health/problem-list.js';
-import { COMMAND_LINE_ONLY_OPTIONS } from '../../../router/options/option-sources.js';
-import { optionSpecs } from '../../../router/options/option-table.js';
-import { parseStartupAction, type StartupAction } from '../../../router/options/router-config.js';
-import { registerDaemonMetrics } from '../../../router/report/metrics.js';
-import { findSources } from '../../../scripts/reference/sources.js';
-import { type SimulatedFaults, syntheticReport } from '../../support/browser/synthetic-network.js';
-import { scrapeReport } from '../../support/metrics.js';
-import { withProblems } from '../../support/problems.js';
-import { projectRoot } from '../../support/vectors.js';
-import { type CliFixture, fixture, setRouterPid } from '../cli/fixture.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { NETWORK_WIDE_OPTION_NAMES } from '../../../lib/api/join/join-endpoints.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import type { OptionSpec } from '../../../lib/core/option-spec.ts';
+import type { Problem } from '../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
+import { buildDashboardOverview } from '../../../lib/health/build-overview.ts';
+import { problemsOf } from '../../../lib/health/problem-list.ts';
+import { COMMAND_LINE_ONLY_OPTIONS } from '../../../router/options/option-sources.ts';
+import { optionSpecs } from '../../../router/options/option-table.ts';
+import { parseStartupAction, type StartupAction } from '../../../router/options/router-config.ts';
+import { registerDaemonMetrics } from '../../../router/report/metrics.ts';
+import { findSources } from '../../../scripts/reference/sources.ts';
+import { type SimulatedFaults, syntheticReport } from '../../support/browser/synthetic-network.ts';
+import { scrapeReport } from '../../support/metrics.ts';
+import { withProblems } from '../../support/problems.ts';
+import { projectRoot } from '../../support/vectors.ts';
+import { type CliFixture, fixture, setRouterPid } from '../cli/fixture.ts';
 
 /** Runs a check for every case, and fails with the list of all cases that failed. */
 async function checkAll<T>(cases: readonly T[], check: (item: T) => unknown): Promise<void> {

@@ -8,14 +8,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Arbitrary } from 'fast-check';
-import type { TrustEntry, TrustRecord } from '../../../mesh/members/trust-record.js';
-import { HOST_RECORD_TYPE, type SignedRecord } from '../../../mesh/records/signed-record.js';
-import { fc } from '../../support/fast-check.js';
-import { shareRecords } from '../../support/policy-authority.js';
-import { searchSize } from '../../support/thoroughness.js';
-import { RECORD_CONSUMERS } from './order/record-consumers.js';
-import { type Consumer, PUBLISHERS, Replica } from './order/replica.js';
-import { createMember, TRUST_CHANGES, TrustObserver } from './order/trust-consumers.js';
+import type { TrustEntry, TrustRecord } from '../../../mesh/members/trust-record.ts';
+import { HOST_RECORD_TYPE, type SignedRecord } from '../../../mesh/records/signed-record.ts';
+import { fc } from '../../support/fast-check.ts';
+import { shareRecords } from '../../support/policy-authority.ts';
+import { searchSize } from '../../support/thoroughness.ts';
+import { RECORD_CONSUMERS } from './order/record-consumers.ts';
+import { type Consumer, PUBLISHERS, Replica } from './order/replica.ts';
+import { createMember, TRUST_CHANGES, TrustObserver } from './order/trust-consumers.ts';
 
 const RUNS = { numRuns: searchSize(40, 500), endOnFailure: true };
 const TIMEOUT = { timeout: 150_000 };

@@ -4,10 +4,10 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { Router } from '../../../router/router.js';
-import type { RouterInstance } from '../../../router/router-instance.js';
-import { fake, testContext } from '../../support/context.js';
-import { loadRouterConfig } from '../../support/load-router-config.js';
+import { Router } from '../../../router/router.ts';
+import type { RouterInstance } from '../../../router/router-instance.ts';
+import { fake, testContext } from '../../support/context.ts';
+import { loadRouterConfig } from '../../support/load-router-config.ts';
 
 /** Creates a router whose instances only record their settings, and the peers set later. */
 function setUp(t: TestContext) {

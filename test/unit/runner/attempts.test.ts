@@ -4,10 +4,10 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { type Attempt, chooseRetries } from '../../runner/attempts.js';
-import type { TestJob } from '../../runner/plan.js';
-import { renderReport } from '../../runner/report.js';
-import { SavedRun } from '../../runner/saved-run.js';
+import { type Attempt, chooseRetries } from '../../runner/attempts.ts';
+import type { TestJob } from '../../runner/plan.ts';
+import { renderReport } from '../../runner/report.ts';
+import { SavedRun } from '../../runner/saved-run.ts';
 
 function attempt(name: string, result: Partial<Attempt> = {}, job: Partial<TestJob> = {}): Attempt {
   return {

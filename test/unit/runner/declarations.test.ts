@@ -3,14 +3,14 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { EXPECTED_SKIPS } from '../../runner/attempts.js';
-import { isDeclared, parseDeclarations } from '../../runner/declarations.js';
-import { trialsOf } from '../../runner/explore.js';
-import { declaredTools, planJobs, selectFiles } from '../../runner/plan.js';
-import { parseRunOptions } from '../../runner/run-options.js';
-import { TOOLS } from '../../runner/tools.js';
-import { requireAegis, requireTool } from '../../support/requirements.js';
-import { projectRoot } from '../../support/vectors.js';
+import { EXPECTED_SKIPS } from '../../runner/attempts.ts';
+import { isDeclared, parseDeclarations } from '../../runner/declarations.ts';
+import { trialsOf } from '../../runner/explore.ts';
+import { declaredTools, planJobs, selectFiles } from '../../runner/plan.ts';
+import { parseRunOptions } from '../../runner/run-options.ts';
+import { TOOLS } from '../../runner/tools.ts';
+import { requireAegis, requireTool } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const header = (...lines: string[]): string =>
   `/**\n${lines.map((line) => ` * ${line}\n`).join('')} */\n`;

@@ -1,7 +1,7 @@
 /** Checks the rotation of `npm run explore`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { chooseTrial, type Trial, trialsOf } from '../../runner/explore.js';
+import { chooseTrial, type Trial, trialsOf } from '../../runner/explore.ts';
 
 const TRIALS: Trial[] = ['a1', 'a2', 'b1'].map((file) => ({ track: file.charAt(0), file }));
 

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { parseRunOptions, UsageError } from '../../runner/run-options.js';
-import { run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+import { parseRunOptions, UsageError } from '../../runner/run-options.ts';
+import { run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 test('npm test accepts groups, --only and --thorough in any order', () => {
   assert.deepEqual(parseRunOptions(['--only', 'gob', 'unit', '--thorough', 'sim']), {

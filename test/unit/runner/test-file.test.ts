@@ -11,11 +11,11 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { sharedProcessSource } from '../../runner/shared-process.js';
-import type { FileResult } from '../../runner/test-file.js';
-import { requireRoot } from '../../support/requirements.js';
-import { SAFETY_VIOLATION } from '../../support/safety.js';
-import { run, runOk } from '../../support/shell.js';
+import { sharedProcessSource } from '../../runner/shared-process.ts';
+import type { FileResult } from '../../runner/test-file.ts';
+import { requireRoot } from '../../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../../support/safety.ts';
+import { run, runOk } from '../../support/shell.ts';
 
 const folder = mkdtempSync(join(tmpdir(), 'weave-runner-'));
 after(() => rmSync(folder, { recursive: true }));
@@ -35,7 +35,7 @@ async function resultOf(source: string): Promise<FileResult> {
   const script = join(folder, 'runner.mjs');
   writeFileSync(
     script,
-    `import * as runner from '${moduleUrl('../../runner/test-file.js')}';
+    `import * as runner from '${moduleUrl('../../runner/test-file.ts')}';
     runner.prepareTestProcesses();
     console.log(JSON.stringify(await runner.runTestFile(process.argv[2])));`,
   );
@@ -61,7 +61,7 @@ test('a result distinguishes a failed assertion, even a wrapped one, from other 
 
 test('a result shows an uncaught error, and a leak that only one poll of a wait saw', async () => {
   const { hasCrashed, hasViolation } = await resultOf(`
-    import { waitFor } from '${moduleUrl('../../support/wait.js')}';
+    import { waitFor } from '${moduleUrl('../../support/wait.ts')}';
     let polls = 0;
     test('a', () => waitFor('b', 1000, () => polls++ > 0 || Promise.reject(Error('${SAFETY_VIOLATION}'))));
     test('c', () => new Promise(() => setTimeout(() => null.d)));`);
@@ -71,7 +71,7 @@ test('a result shows an uncaught error, and a leak that only one poll of a wait 
 for (const [what, source] of Object.entries({
   'has no tests': '',
   'exits between tests': `await test('a', () => {}); setTimeout(() => process.exit(0), 200);`,
-  'reports a crashed router': `import { reportCrash } from '${moduleUrl('../../support/lab/crashes.js')}';
+  'reports a crashed router': `import { reportCrash } from '${moduleUrl('../../support/lab/crashes.ts')}';
     test('a', () => reportCrash('SIGSEGV'));`,
   'is killed': `test('a', () => {}); setTimeout(() => process.kill(process.pid, 9), 200);`,
   'throws after its last test': `test('a', () => void setTimeout(() => { throw 1; }, 200));`,
@@ -104,7 +104,7 @@ test('each file gets its own share of the CPUs', async (t) => {
 test('plain node --test runs a file that needs privileges in its own namespaces', async (t) => {
   if (!requireRoot(t)) return;
   const file = writeTestFile(`import { readlinkSync } from 'node:fs';
-    import '${moduleUrl('../../support/requirements.js')}';
+    import '${moduleUrl('../../support/requirements.ts')}';
     test('a', (t) => t.diagnostic(readlinkSync('/proc/self/ns/net')));`);
   const { code, stdout } = await run([...NODE, '--test', file]);
   assert.equal(code, 0, stdout);

@@ -13,9 +13,9 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { requireTool } from '../../support/requirements.js';
-import { type RunResult, run } from '../../support/shell.js';
-import { projectRoot } from '../../support/vectors.js';
+import { requireTool } from '../../support/requirements.ts';
+import { type RunResult, run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const scripts = join(projectRoot, 'scripts');
 

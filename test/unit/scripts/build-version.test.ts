@@ -10,11 +10,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { toPackageManagerVersion } from '../../../deploy/package/package-contents.js';
-import { isSafeWord } from '../../../lib/core/untrusted-text.js';
-import { findPreviousReleaseTag } from '../../support/lab/previous-release.js';
-import { requireTool } from '../../support/requirements.js';
-import { projectRoot } from '../../support/vectors.js';
+import { toPackageManagerVersion } from '../../../deploy/package/package-contents.ts';
+import { isSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { findPreviousReleaseTag } from '../../support/lab/previous-release.ts';
+import { requireTool } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 const { deriveBuildVersion } = (await import(
   pathToFileURL(join(projectRoot, 'scripts/build-version.mjs')).href

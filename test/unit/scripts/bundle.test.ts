@@ -5,9 +5,9 @@ import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { Script } from 'node:vm';
-import { CACHED_BUNDLES } from '../../../deploy/package/executables.js';
-import { getCodeCachePath, withoutCompilationCache } from '../../../lib/core/io/code-cache.js';
-import { projectRoot } from '../../support/vectors.js';
+import { CACHED_BUNDLES } from '../../../deploy/package/executables.ts';
+import { getCodeCachePath, withoutCompilationCache } from '../../../lib/core/io/code-cache.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 for (const name of ['weaver.bundle.js', 'data-plane.worker.js']) {
   const source = readFileSync(join(projectRoot, 'dist/router', name), 'utf8');

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { projectRoot } from '../../support/vectors.js';
+import { projectRoot } from '../../support/vectors.ts';
 
 const load = (name: string) => import(pathToFileURL(join(projectRoot, 'scripts', name)).href);
 const { planStart } = await load('plan-npm-start.mjs');

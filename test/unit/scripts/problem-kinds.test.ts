@@ -1,9 +1,9 @@
 /** Checks the declarations of all kinds of problems. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listProblemKinds } from '../../../scripts/reference/problems.js';
-import { findSources } from '../../../scripts/reference/sources.js';
-import { projectRoot } from '../../support/vectors.js';
+import { listProblemKinds } from '../../../scripts/reference/problems.ts';
+import { findSources } from '../../../scripts/reference/sources.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
 /** Before adding a kind, look for one that calls for the same action. */
 const MAX_KINDS = 120;

@@ -2,17 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.js';
-import { parseIp } from '../../../lib/core/ip.js';
-import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { AddressService } from '../../../workloads/addresses/address-service.js';
+import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.ts';
+import { parseIp } from '../../../lib/core/ip.ts';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { AddressService } from '../../../workloads/addresses/address-service.ts';
 import {
   decideHostAddressAssignment,
   HostAddressAssigner,
   type MeshPeerCounts,
-} from '../../../workloads/host-address-assigner.js';
-import { fake, testContext } from '../../support/context.js';
-import { problemLines } from '../../support/problems.js';
+} from '../../../workloads/host-address-assigner.ts';
+import { fake, testContext } from '../../support/context.ts';
+import { problemLines } from '../../support/problems.ts';
 
 const ipam = (range: string, subnet = range) => ({
   universe: parseIpv4Cidr(range),

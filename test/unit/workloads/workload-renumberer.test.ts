@@ -2,16 +2,16 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { AttachedWorkload } from '../../../host/linux/link-state.js';
-import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.js';
-import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.js';
-import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../lib/core/peer-name.js';
-import { EMPTY_ATTACH_SPEC } from '../../../workloads/registry/workload-registry.js';
-import { WorkloadRenumberer } from '../../../workloads/workload-renumberer.js';
-import { testContext } from '../../support/context.js';
-import { testEnv } from '../../support/env.js';
+import type { AttachedWorkload } from '../../../host/linux/link-state.ts';
+import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.ts';
+import { type Ip, parseIp, parseCidr as parseIpv6 } from '../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { EMPTY_ATTACH_SPEC } from '../../../workloads/registry/workload-registry.ts';
+import { WorkloadRenumberer } from '../../../workloads/workload-renumberer.ts';
+import { testContext } from '../../support/context.ts';
+import { testEnv } from '../../support/env.ts';
 
 const CONTAINER = 'c'.repeat(64);
 

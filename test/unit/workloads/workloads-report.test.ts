@@ -2,27 +2,27 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsCounters } from '../../../dns/dns-counters.js';
-import type { IpamStatus } from '../../../ipam/allocator-types.js';
-import { fromServedReport } from '../../../lib/api/report-layout.js';
-import type { RouterStatusReport } from '../../../lib/api/status-report.js';
-import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.js';
-import { parsePeerName } from '../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../lib/core/problem.js';
-import { buildReport } from '../../../router/report/build-report.js';
+import { DnsCounters } from '../../../dns/dns-counters.ts';
+import type { IpamStatus } from '../../../ipam/allocator-types.ts';
+import { fromServedReport } from '../../../lib/api/report-layout.ts';
+import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
+import { parseIpv4, parseIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
+import { buildReport } from '../../../router/report/build-report.ts';
 import {
   type IpamReportInput,
   registerIpamMetrics,
-} from '../../../workloads/addresses/ipam-report.js';
-import { type DnsReportInput, registerDnsMetrics } from '../../../workloads/names/dns-report.js';
-import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/names/problems.js';
-import { buildWorkloadsReport } from '../../../workloads/workloads-report.js';
-import { testContext } from '../../support/context.js';
-import { scrapeReport } from '../../support/metrics.js';
-import type { DnsStatusReport, ServedReport } from '../../support/served-report.js';
-import { listOwners, serve } from '../../support/served-report.js';
-import { loadVectors } from '../../support/vectors.js';
-import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.js';
+} from '../../../workloads/addresses/ipam-report.ts';
+import { type DnsReportInput, registerDnsMetrics } from '../../../workloads/names/dns-report.ts';
+import { type DnsProblemInput, explainDnsProblems } from '../../../workloads/names/problems.ts';
+import { buildWorkloadsReport } from '../../../workloads/workloads-report.ts';
+import { testContext } from '../../support/context.ts';
+import { scrapeReport } from '../../support/metrics.ts';
+import type { DnsStatusReport, ServedReport } from '../../support/served-report.ts';
+import { listOwners, serve } from '../../support/served-report.ts';
+import { loadVectors } from '../../support/vectors.ts';
+import { HOST1_PEER, sampleReportInput } from '../router/report/report-rig.ts';
 
 interface WorkloadsStatus {
   readonly ipam: IpamReportInput | null;

@@ -22,10 +22,10 @@ import {
   parseAddressesFromCniArgs,
   parsePodIdFromCniArgs,
   SUPPORTED_CNI_VERSIONS,
-} from '../../../lib/api/cni-endpoint.js';
-import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../lib/api/transport.js';
-import { MAX_NESTING_DEPTH } from '../../../lib/core/limits.js';
-import { isNestedDeeperThan } from '../../../lib/core/untrusted-text.js';
+} from '../../../lib/api/cni-endpoint.ts';
+import { CNI_ROUTER_RESTART_WAIT_MS, CNI_ROUTER_WAIT_MS } from '../../../lib/api/transport.ts';
+import { MAX_NESTING_DEPTH } from '../../../lib/core/limits.ts';
+import { isNestedDeeperThan } from '../../../lib/core/untrusted-text.ts';
 
 const COMMANDS: ReadonlySet<string> = new Set(['ADD', 'DEL', 'CHECK', 'STATUS', 'GC']);
 const RETRY_INTERVAL_MS = 500;

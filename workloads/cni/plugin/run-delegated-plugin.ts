@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process';
 import { accessSync, constants } from 'node:fs';
 import { join } from 'node:path';
-import { CniError, CniErrorCode } from '../../../lib/api/cni-endpoint.js';
+import { CniError, CniErrorCode } from '../../../lib/api/cni-endpoint.ts';
 
 type Environment = Readonly<Record<string, string | undefined>>;
 

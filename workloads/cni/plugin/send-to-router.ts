@@ -12,10 +12,10 @@ import {
   CniErrorCode,
   type CniReply,
   type CniRequest,
-} from '../../../lib/api/cni-endpoint.js';
-import { classifyRequestFailure } from '../../../lib/api/transport.js';
-import { errorCode } from '../../../lib/core/errors.js';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.js';
+} from '../../../lib/api/cni-endpoint.ts';
+import { classifyRequestFailure } from '../../../lib/api/transport.ts';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
 
 /**
  * Returns the router's reply, or null if the router is not running or exits before it has sent the

@@ -14,10 +14,10 @@ import {
   DEFAULT_CNI_SPOOL_DIR,
   DEFAULT_SOCKET_PATH,
   NODE_SET_UP_MARKER_FILE,
-} from '../../../lib/api/host-resource-names.js';
-import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.js';
-import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.js';
-import { sendToRouter } from './send-to-router.js';
+} from '../../../lib/api/host-resource-names.ts';
+import { CNI_TIMEOUT_MS } from '../../../lib/api/transport.ts';
+import { pluginFromBinaryName, runCniPlugin } from './run-cni-plugin.ts';
+import { sendToRouter } from './send-to-router.ts';
 
 const STDIN = 0;
 const STDOUT = 1;
@@ -31,11 +31,11 @@ void runCniPlugin(pluginFromBinaryName(process.argv[2] ?? process.argv[1] ?? '')
   readStdin: async () => readFileSync(STDIN, 'utf8'),
   sendToRouter: (request) => sendToRouter(socketPath, request, CNI_TIMEOUT_MS),
   spoolRequest: async (key, request) => {
-    const { spoolRequest } = await import('../../../lib/api/io/cni-spool.js');
+    const { spoolRequest } = await import('../../../lib/api/io/cni-spool.ts');
     spoolRequest(spoolDirectory, key, request);
   },
   runDelegatedPlugin: async (type, command, stdin) => {
-    const { runDelegatedPlugin } = await import('./run-delegated-plugin.js');
+    const { runDelegatedPlugin } = await import('./run-delegated-plugin.ts');
     return await runDelegatedPlugin(type, command, stdin, env);
   },
   isNodeSetUp: () => existsSync(join(dirname(socketPath), NODE_SET_UP_MARKER_FILE)),

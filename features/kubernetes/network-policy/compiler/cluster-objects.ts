@@ -4,9 +4,9 @@
  * Source: networking.k8s.io/v1.
  */
 
-import type { Protocol } from '../../../../host/filter/filter-rule.js';
-import type { Cidr, Ip } from '../../../../lib/core/ip.js';
-import type { Mac } from '../../../../lib/core/mac.js';
+import type { Protocol } from '../../../../host/filter/filter-rule.ts';
+import type { Cidr, Ip } from '../../../../lib/core/ip.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
 
 export type Labels = ReadonlyMap<string, string>;
 

@@ -3,8 +3,8 @@
  * local pods of a namespace.
  */
 
-import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
-import { memoise } from '../../../../lib/core/caches.js';
+import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.ts';
+import { memoise } from '../../../../lib/core/caches.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -12,8 +12,8 @@ import {
   getCidrBounds,
   type Ip,
   ipFamily,
-} from '../../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
+} from '../../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4 } from '../../../../lib/core/numeric-ipv4.ts';
 import {
   type ClusterPolicy,
   type ClusterPolicyRule,
@@ -22,21 +22,21 @@ import {
   type Pod,
   selectorMatches,
   type Tier,
-} from './cluster-objects.js';
+} from './cluster-objects.ts';
 import {
   type CompiledPolicy,
   compilePolicyRule,
   compileUnknownPodMatches,
   type NftSetDefinition,
   podRangeSetName,
-} from './compile-policy.js';
+} from './compile-policy.ts';
 import {
   type Chain,
   LINK_SCOPE_RANGES,
   type NamedSet,
   type OrderedRule,
   perDirection,
-} from './ruleset.js';
+} from './ruleset.ts';
 
 /** The policy chains that apply to some local pods in one direction. */
 export class PolicySelection {

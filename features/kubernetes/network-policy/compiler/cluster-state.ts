@@ -13,8 +13,8 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
-import { getOrInsert } from '../../../../lib/core/caches.js';
-import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.js';
+import { getOrInsert } from '../../../../lib/core/caches.ts';
+import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.ts';
 import {
   type ClusterPolicy,
   type Namespace,
@@ -23,7 +23,7 @@ import {
   type Pod,
   type PodPort,
   type Policy,
-} from './cluster-objects.js';
+} from './cluster-objects.ts';
 
 export interface ClusterObjectTypes {
   readonly pods: Pod;

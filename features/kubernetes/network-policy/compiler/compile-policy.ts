@@ -8,7 +8,7 @@ import {
   hashForNftName,
   PROTOCOLS,
   type Rule,
-} from '../../../../host/filter/filter-rule.js';
+} from '../../../../host/filter/filter-rule.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -18,7 +18,7 @@ import {
   type Ip,
   ipFamily,
   toHostCidr,
-} from '../../../../lib/core/ip.js';
+} from '../../../../lib/core/ip.ts';
 import {
   isolationAddresses,
   type LabelSelector,
@@ -30,8 +30,8 @@ import {
   type PolicyPort,
   type PolicyRule,
   selectorMatches,
-} from './cluster-objects.js';
-import type { Chain, NamedSet } from './ruleset.js';
+} from './cluster-objects.ts';
+import type { Chain, NamedSet } from './ruleset.ts';
 
 const ofFamily = (addresses: readonly Ip[], family: Family): readonly Ip[] =>
   addresses.filter((address) => ipFamily(address) === family);

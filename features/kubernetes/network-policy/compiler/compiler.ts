@@ -10,10 +10,10 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.js';
-import { getOrInsert, memoise } from '../../../../lib/core/caches.js';
-import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.js';
-import { formatMac } from '../../../../lib/core/mac.js';
+import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.ts';
+import { getOrInsert, memoise } from '../../../../lib/core/caches.ts';
+import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.ts';
+import { formatMac } from '../../../../lib/core/mac.ts';
 import {
   isolationAddresses,
   isSubjectToPolicies,
@@ -23,16 +23,16 @@ import {
   type Policy,
   selectorMatches,
   type Tier,
-} from './cluster-objects.js';
+} from './cluster-objects.ts';
 import {
   BROADCAST_SET,
   buildBroadcastSet,
   buildPodRangeSets,
   PolicySelection,
   selectClusterPolicies,
-} from './cluster-policy-rules.js';
-import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.js';
-import { compilePolicy, type NftSetDefinition } from './compile-policy.js';
+} from './cluster-policy-rules.ts';
+import type { ClusterState, NamespacePodsAndPolicies } from './cluster-state.ts';
+import { compilePolicy, type NftSetDefinition } from './compile-policy.ts';
 import {
   type BridgePortFilterSets,
   type Chain,
@@ -41,7 +41,7 @@ import {
   type NamedSet,
   perDirection,
   type Ruleset,
-} from './ruleset.js';
+} from './ruleset.ts';
 
 export interface CompileOptions {
   readonly allowMulticast: boolean;

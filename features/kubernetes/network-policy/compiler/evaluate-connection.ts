@@ -2,10 +2,10 @@
  * Evaluates a new connection against a ruleset in the same way as the kernel. It is used for tests
  * and explanations.
  */
-import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
-import { cidrContains, type Ip, ipFamily, parseCidr } from '../../../../lib/core/ip.js';
-import type { RuleAction } from './cluster-objects.js';
-import type { ClusterPolicyChain, NamedSet, OrderedRule, Ruleset } from './ruleset.js';
+import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.ts';
+import { cidrContains, type Ip, ipFamily, parseCidr } from '../../../../lib/core/ip.ts';
+import type { RuleAction } from './cluster-objects.ts';
+import type { ClusterPolicyChain, NamedSet, OrderedRule, Ruleset } from './ruleset.ts';
 
 /** A policy that was evaluated for a connection, with its first matching rule, if any. */
 export type EvaluationStep =

@@ -2,20 +2,20 @@
  * Explains to a user why a connection is allowed or denied: which policies select each end, and
  * which rule, if any, decides.
  */
-import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.js';
-import { getOrInsert } from '../../../../lib/core/caches.js';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.js';
+import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.ts';
+import { getOrInsert } from '../../../../lib/core/caches.ts';
+import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.ts';
 import {
   isSubjectToPolicies,
   namespacedName,
   type Pod,
   type RuleAction,
-} from './cluster-objects.js';
-import type { ClusterState } from './cluster-state.js';
-import { NODE_SET_NAME_PREFIX } from './compile-policy.js';
-import { compileNodeRuleset } from './compiler.js';
-import { type Evaluation, type EvaluationStep, evaluateConnection } from './evaluate-connection.js';
-import { LINK_SCOPE_RANGES, type Ruleset } from './ruleset.js';
+} from './cluster-objects.ts';
+import type { ClusterState } from './cluster-state.ts';
+import { NODE_SET_NAME_PREFIX } from './compile-policy.ts';
+import { compileNodeRuleset } from './compiler.ts';
+import { type Evaluation, type EvaluationStep, evaluateConnection } from './evaluate-connection.ts';
+import { LINK_SCOPE_RANGES, type Ruleset } from './ruleset.ts';
 
 export interface PolicyExplanation {
   /** Whether the connection is allowed, or null if that cannot be determined. */

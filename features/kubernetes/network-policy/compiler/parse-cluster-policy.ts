@@ -12,13 +12,13 @@
  * Source: policy.networking.k8s.io/v1beta1.
  */
 import * as z from 'zod';
-import { PROTOCOLS } from '../../../../host/filter/filter-rule.js';
+import { PROTOCOLS } from '../../../../host/filter/filter-rule.ts';
 import type {
   ClusterPolicy,
   ClusterPolicyRule,
   PolicyPeer,
   PolicyPort,
-} from './cluster-objects.js';
+} from './cluster-objects.ts';
 import {
   describeParseError,
   metadataSchema,
@@ -30,7 +30,7 @@ import {
   strictSelectorSchema,
   tryParseObject,
   warnAboutUnknownFields,
-} from './parse-schemas.js';
+} from './parse-schemas.ts';
 
 /** Maximum number of items in a list. The CRD currently allows 25. */
 const MAX_ITEMS = 100;

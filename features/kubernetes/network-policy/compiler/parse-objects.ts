@@ -5,19 +5,19 @@
  * port that contains it allows nothing.
  */
 import * as z from 'zod';
-import { type Ip, parseIpOrNull, toHostCidr } from '../../../../lib/core/ip.js';
-import type { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { toSafeWord } from '../../../../lib/core/untrusted-text.js';
+import { type Ip, parseIpOrNull, toHostCidr } from '../../../../lib/core/ip.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { toSafeWord } from '../../../../lib/core/untrusted-text.ts';
 import {
   BRIDGE_ADDRESS_ANNOTATION,
   getPodRuntimeUid,
   STATIC_POD_UID_ANNOTATION,
-} from '../../client/object-fields.js';
+} from '../../client/object-fields.ts';
 import {
   NETWORK_NAME,
   POD_NETWORK_ANNOTATION,
   parsePodInterfaces,
-} from '../../client/second-network-annotation.js';
+} from '../../client/second-network-annotation.ts';
 import type {
   ContainerPort,
   Namespace,
@@ -27,7 +27,7 @@ import type {
   PolicyPeer,
   PolicyPort,
   PolicyRule,
-} from './cluster-objects.js';
+} from './cluster-objects.ts';
 import {
   boundedListSchema,
   describeParseError,
@@ -42,7 +42,7 @@ import {
   tryParseObject,
   validatePortNumber,
   warnAboutUnknownFields,
-} from './parse-schemas.js';
+} from './parse-schemas.ts';
 
 const containers = boundedListSchema(
   z.object({

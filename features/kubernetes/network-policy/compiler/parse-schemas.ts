@@ -1,8 +1,8 @@
 /** Result types, errors and schemas that the Kubernetes object parsers share. */
 import * as z from 'zod';
-import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../../lib/core/ip.js';
-import { parseOrNull, toSafeWord } from '../../../../lib/core/untrusted-text.js';
-import type { LabelRequirement, LabelSelector } from './cluster-objects.js';
+import { type Cidr, formatCidr, networkOf, parseCidr } from '../../../../lib/core/ip.ts';
+import { parseOrNull, toSafeWord } from '../../../../lib/core/untrusted-text.ts';
+import type { LabelRequirement, LabelSelector } from './cluster-objects.ts';
 
 export type ObjectParseResult<T> =
   | {

@@ -8,8 +8,8 @@ import {
   type Direction,
   DROP_NFLOG_GROUP,
   renderRule,
-} from '../../../../host/filter/filter-rule.js';
-import { PRIORITY_TAGS, stage, TABLES } from '../../../../host/firewall/layout.js';
+} from '../../../../host/filter/filter-rule.ts';
+import { PRIORITY_TAGS, stage, TABLES } from '../../../../host/firewall/layout.ts';
 import {
   type NftChainSpec,
   type NftChains,
@@ -19,15 +19,15 @@ import {
   renderDeleteTablesScript,
   renderTableDiffScript,
   renderTablesScript,
-} from '../../../../host/firewall/nft-table-spec.js';
-import { dropUncounted } from '../../../../host/firewall/rule-syntax.js';
-import { NODE_VETH } from '../../../../host/linux/interface-names.js';
+} from '../../../../host/firewall/nft-table-spec.ts';
+import { dropUncounted } from '../../../../host/firewall/rule-syntax.ts';
+import { NODE_VETH } from '../../../../host/linux/interface-names.ts';
 import {
   NPC_NFT_TABLE,
   WEAVE_INTERFACE_NAME_PREFIX,
-} from '../../../../lib/api/host-resource-names.js';
-import { memoise } from '../../../../lib/core/caches.js';
-import { FAMILIES, ipFamily } from '../../../../lib/core/ip.js';
+} from '../../../../lib/api/host-resource-names.ts';
+import { memoise } from '../../../../lib/core/caches.ts';
+import { FAMILIES, ipFamily } from '../../../../lib/core/ip.ts';
 import type {
   BridgePortFilterSets,
   Chain,
@@ -35,7 +35,7 @@ import type {
   GroupChain,
   LocalTrafficMatchMethod,
   Ruleset,
-} from './ruleset.js';
+} from './ruleset.ts';
 
 // Builds the nftables table in the bridge family. The main table, `inet weave-npc`, identifies
 // pods by IP address, so it cannot filter non-IP protocols, multicast, broadcast, or packets for an

@@ -12,9 +12,9 @@
  * is checked only for egress, and one from the node to its own pod is not checked.
  */
 
-import type { Direction, Rule } from '../../../../host/filter/filter-rule.js';
-import { type Cidr, type Family, type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import type { PodPort, RuleAction, Tier } from './cluster-objects.js';
+import type { Direction, Rule } from '../../../../host/filter/filter-rule.ts';
+import { type Cidr, type Family, type Ip, parseCidr } from '../../../../lib/core/ip.ts';
+import type { PodPort, RuleAction, Tier } from './cluster-objects.ts';
 
 export const DIRECTIONS: readonly Direction[] = ['ingress', 'egress'];
 

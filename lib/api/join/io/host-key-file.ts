@@ -3,10 +3,10 @@
  * join` keeps the key, unless it has been revoked or another host uses it too.
  */
 import { readFileSync } from 'node:fs';
-import { HOST_KEY_SEED_BYTES } from '../../../core/crypto/host-key.js';
-import { errorCode } from '../../../core/errors.js';
-import { replaceFileSync } from '../../../core/io/replace-file.js';
-import { StateFileName } from '../../host-resource-names.js';
+import { HOST_KEY_SEED_BYTES } from '../../../core/crypto/host-key.ts';
+import { errorCode } from '../../../core/errors.ts';
+import { replaceFileSync } from '../../../core/io/replace-file.ts';
+import { StateFileName } from '../../host-resource-names.ts';
 
 const hostKeyPath = (dbPrefix: string): string => `${dbPrefix}${StateFileName.hostKey}`;
 

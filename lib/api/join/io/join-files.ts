@@ -10,13 +10,13 @@
 
 import { rmSync } from 'node:fs';
 import * as z from 'zod';
-import { decodeUtf8, fromHex } from '../../../core/bytes.js';
-import { WeaveError } from '../../../core/errors.js';
-import { DurableFile } from '../../../core/io/durable-file.js';
-import { silentLogger } from '../../../core/log.js';
-import { StateFileName } from '../../host-resource-names.js';
-import { listStateFiles } from '../../io/state-files.js';
-import type { LastJoin } from '../join-endpoints.js';
+import { decodeUtf8, fromHex } from '../../../core/bytes.ts';
+import { WeaveError } from '../../../core/errors.ts';
+import { DurableFile } from '../../../core/io/durable-file.ts';
+import { silentLogger } from '../../../core/log.ts';
+import { StateFileName } from '../../host-resource-names.ts';
+import { listStateFiles } from '../../io/state-files.ts';
+import type { LastJoin } from '../join-endpoints.ts';
 
 const hexBytes = (count: number) => z.string().regex(new RegExp(`^[0-9a-f]{${2 * count}}$`));
 

@@ -7,47 +7,47 @@
 import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { equalBytes, fromHex, toHex } from '../../../core/bytes.js';
-import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.js';
-import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.js';
-import { formatEndpoint, parseIpOrNull } from '../../../core/ip.js';
-import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.js';
+import { equalBytes, fromHex, toHex } from '../../../core/bytes.ts';
+import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.ts';
+import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.ts';
+import { formatEndpoint, parseIpOrNull } from '../../../core/ip.ts';
+import { DEFAULT_MESH_PORT } from '../../../core/mesh-ports.ts';
 import {
   formatPeerName,
   type PeerName,
   parsePeerName,
   toLocallyAdministeredPeerName,
-} from '../../../core/peer-name.js';
+} from '../../../core/peer-name.ts';
 import {
   isPrivateTarget,
   parseTargetAddress,
   replaceTargetPort,
-} from '../../../core/peer-target-address.js';
-import type { Random } from '../../../core/random.js';
-import { computeRateLimitKey } from '../../../core/rate-limits.js';
-import { sh } from '../../../core/shell.js';
-import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.js';
+} from '../../../core/peer-target-address.ts';
+import type { Random } from '../../../core/random.ts';
+import { computeRateLimitKey } from '../../../core/rate-limits.ts';
+import { sh } from '../../../core/shell.ts';
+import { SLOW_LINK_CONNECT_OPTIONS } from '../../io/slow-link-connect-options.ts';
 import {
   JoinExchange,
   type JoiningIdentity,
   type NetworkSecrets,
   runJoinInitiator,
-} from '../exchange.js';
+} from '../exchange.ts';
 import {
   type JoinListener,
   type JoinPath,
   type LastJoin,
   STATUS_BY_TRANSIENT_JOIN_ERROR,
-} from '../join-endpoints.js';
-import { deriveTokenId, formatJoinToken, type JoinToken } from '../token.js';
-import { readHostKey } from './host-key-file.js';
+} from '../join-endpoints.ts';
+import { deriveTokenId, formatJoinToken, type JoinToken } from '../token.ts';
+import { readHostKey } from './host-key-file.ts';
 import {
   joinGrantSchema,
   type PendingJoin,
   readJoinHistory,
   readPendingJoin,
   saveJoinHistory,
-} from './join-files.js';
+} from './join-files.ts';
 
 const TIMEOUT_MS = 10_000;
 /** The head start of each address over the next, as in Happy Eyeballs (RFC 8305). */

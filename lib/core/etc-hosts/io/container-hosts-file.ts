@@ -6,10 +6,10 @@
  * Source: Docker Engine API, "Inspect a container"; open(2).
  */
 import { existsSync, statSync } from 'node:fs';
-import { errorText } from '../../errors.js';
-import { editFile } from '../../io/edit-file.js';
-import { toSafeWord } from '../../untrusted-text.js';
-import { type ContainerHostsFile, HostsFileError } from '../container-entries.js';
+import { errorText } from '../../errors.ts';
+import { editFile } from '../../io/edit-file.ts';
+import { toSafeWord } from '../../untrusted-text.ts';
+import { type ContainerHostsFile, HostsFileError } from '../container-entries.ts';
 
 interface ContainerInspectResponse {
   readonly HostsPath?: string;

@@ -9,7 +9,7 @@ import type {
   ServerResponse,
 } from 'node:http';
 import { type MatchFunction, match } from 'path-to-regexp';
-import { RequestError } from '../../errors.js';
+import { RequestError } from '../../errors.ts';
 
 const METHODS = ['GET', 'POST', 'PUT', 'DELETE'] as const;
 type HttpMethod = (typeof METHODS)[number];

@@ -1,15 +1,15 @@
 /** Helpers for writing HTTP routes: declaring them, reading requests and sending responses. */
 
 import type * as z from 'zod';
-import { RequestError } from '../../errors.js';
-import { truncateText } from '../../untrusted-text.js';
-import { CHANGED_HEADER, type GetEndpoint, type PostEndpoint } from '../json-endpoint.js';
+import { RequestError } from '../../errors.ts';
+import { truncateText } from '../../untrusted-text.ts';
+import { CHANGED_HEADER, type GetEndpoint, type PostEndpoint } from '../json-endpoint.ts';
 import {
   type HttpRequest,
   type HttpResponse,
   type HttpRoute,
   sendResponse,
-} from './http-routes.js';
+} from './http-routes.ts';
 
 /**
  * Returns whether a request parameter has the exact value `true`. For compatibility with Weave Net

@@ -12,9 +12,9 @@ import { existsSync } from 'node:fs';
 import { connect, createServer, Socket } from 'node:net';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { libc } from '../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../lib/sys/native-memory.js';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { libc } from '../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../lib/sys/native-memory.ts';
 import {
   AF_PACKET,
   SO_RCVBUFFORCE,
@@ -23,9 +23,9 @@ import {
   SOCK_RAW,
   SOL_SOCKET,
   trySetIntSocketOption,
-} from '../../../../lib/sys/socket-options.js';
-import { marked, markOf } from '../../traffic/frames.js';
-import { SctpProbe } from '../../traffic/sctp-probe.js';
+} from '../../../../lib/sys/socket-options.ts';
+import { marked, markOf } from '../../traffic/frames.ts';
+import { SctpProbe } from '../../traffic/sctp-probe.ts';
 
 const ETH_P_ALL = 3;
 const SOL_PACKET = 263;

@@ -6,9 +6,9 @@ import { spawn } from 'node:child_process';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 import type { Writable } from 'node:stream';
-import type { Lab } from '../../lab/lab.js';
-import { projectRoot } from '../../vectors.js';
-import type { Orders } from './agent-main.js';
+import type { Lab } from '../../lab/lab.ts';
+import { projectRoot } from '../../vectors.ts';
+import type { Orders } from './agent-main.ts';
 
 const MAIN = join(projectRoot, 'dist/test/support/policies/kernel/agent-main.js');
 /** Command prefix that drops all capabilities. */

@@ -8,13 +8,13 @@ import assert from 'node:assert/strict';
 import {
   renderRuleset,
   renderRulesetChange,
-} from '../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import type { Ruleset } from '../../../../features/kubernetes/network-policy/compiler/ruleset.js';
-import { TABLES } from '../../../../host/firewall/layout.js';
-import type { Lab } from '../../lab/lab.js';
-import { runSync } from '../../shell.js';
-import { generousTimeoutMs, holdFor } from '../../wait.js';
-import { PodAgent } from './agent.js';
+} from '../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import type { Ruleset } from '../../../../features/kubernetes/network-policy/compiler/ruleset.ts';
+import { TABLES } from '../../../../host/firewall/layout.ts';
+import type { Lab } from '../../lab/lab.ts';
+import { runSync } from '../../shell.ts';
+import { generousTimeoutMs, holdFor } from '../../wait.ts';
+import { PodAgent } from './agent.ts';
 
 const DEADLINE_MS = 60_000;
 /** How long to keep watching for denied traffic after all allowed traffic has arrived. */

@@ -19,11 +19,11 @@ import {
   Protocol,
   tcp,
   udp,
-} from '../../traffic/frames.js';
-import { SeededNumbers } from '../../traffic/garbage.js';
-import { RESERVED_MACS } from '../../traffic/hostile-frames.js';
-import { holdFor, waitFor } from '../../wait.js';
-import type { PolicyRouters, TestPod } from './routers.js';
+} from '../../traffic/frames.ts';
+import { SeededNumbers } from '../../traffic/garbage.ts';
+import { RESERVED_MACS } from '../../traffic/hostile-frames.ts';
+import { holdFor, waitFor } from '../../wait.ts';
+import type { PolicyRouters, TestPod } from './routers.ts';
 
 const BATCH = 250;
 const ARRIVAL_LIMIT_MS = 20_000;

@@ -5,18 +5,18 @@
  *   pods ── [h1] ──── overlay ──── [h2] ── pods
  */
 import assert from 'node:assert/strict';
-import type { NetworkPolicyReport } from '../../../../features/kubernetes/network-policy/status-report.js';
-import { PolicyEndpoints } from '../../../../lib/api/network-policy-endpoints.js';
-import { waitFullMesh } from '../../e2e.js';
-import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.js';
-import { addressOf, type CniResponse, CniRuntime, type Pod } from '../../lab/cni.js';
-import type { Host } from '../../lab/host.js';
-import type { Lab } from '../../lab/lab.js';
-import { switchedHosts } from '../../lab/topologies.js';
-import { SAFETY_VIOLATION } from '../../safety.js';
-import { linkLocal } from '../../traffic/frames.js';
-import { holdFor, waitFor } from '../../wait.js';
-import { PodAgent } from './agent.js';
+import type { NetworkPolicyReport } from '../../../../features/kubernetes/network-policy/status-report.ts';
+import { PolicyEndpoints } from '../../../../lib/api/network-policy-endpoints.ts';
+import { waitFullMesh } from '../../e2e.ts';
+import { type ApiKind, KubernetesApi, type StoredObject } from '../../fakes/kubernetes-api.ts';
+import { addressOf, type CniResponse, CniRuntime, type Pod } from '../../lab/cni.ts';
+import type { Host } from '../../lab/host.ts';
+import type { Lab } from '../../lab/lab.ts';
+import { switchedHosts } from '../../lab/topologies.ts';
+import { SAFETY_VIOLATION } from '../../safety.ts';
+import { linkLocal } from '../../traffic/frames.ts';
+import { holdFor, waitFor } from '../../wait.ts';
+import { PodAgent } from './agent.ts';
 
 const LIMIT_MS = 60_000;
 /** How long to wait for in-flight packets. */

@@ -1,19 +1,19 @@
 /** Clusters for policy tests, either loaded from the test vectors or generated randomly. */
 import assert from 'node:assert/strict';
-import type { Pod } from '../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
-import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { parseClusterPolicy } from '../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import type { Pod } from '../../../../features/kubernetes/network-policy/compiler/cluster-objects.ts';
+import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { parseClusterPolicy } from '../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   parseNamespace,
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { Protocol } from '../../../../host/filter/filter-rule.js';
-import { type Ip, parseIp } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { fc } from '../../fast-check.js';
-import { loadVectors } from '../../vectors.js';
+} from '../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import type { Protocol } from '../../../../host/filter/filter-rule.ts';
+import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { fc } from '../../fast-check.ts';
+import { loadVectors } from '../../vectors.ts';
 import {
   type ClusterModel,
   type ClusterPeerText,
@@ -26,7 +26,7 @@ import {
   type PortText,
   type ProtocolText,
   type SelectorText,
-} from './specification.js';
+} from './specification.ts';
 
 interface CasePod {
   readonly namespace: string;

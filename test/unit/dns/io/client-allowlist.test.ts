@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listHostInterfaceAddresses } from '../../../../dns/io/client-allowlist.js';
-import { ownHostMonitor } from '../../../../lib/sys/netlink/host-monitor.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { requireNetns } from '../../../support/requirements.js';
-import { addNetns } from '../../lib/sys/netns-lab.js';
+import { listHostInterfaceAddresses } from '../../../../dns/io/client-allowlist.ts';
+import { ownHostMonitor } from '../../../../lib/sys/netlink/host-monitor.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { requireNetns } from '../../../support/requirements.ts';
+import { addNetns } from '../../lib/sys/netns-lab.ts';
 
 test("the host's addresses are read again after each change, and only then", (t) => {
   if (!requireNetns(t)) return;

@@ -5,9 +5,9 @@ import { once } from 'node:events';
 import { type AddressInfo, createServer } from 'node:net';
 import { type TestContext, test } from 'node:test';
 import { encode } from 'dns-packet';
-import { LocalDnsZone } from '../../../../dns/local-zone.js';
-import { fc } from '../../../support/fast-check.js';
-import { DnsServerFixture, decodeAnswer } from './server-rig.js';
+import { LocalDnsZone } from '../../../../dns/local-zone.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { DnsServerFixture, decodeAnswer } from './server-rig.ts';
 
 const u16 = (...values: number[]): Buffer =>
   Buffer.from(values.flatMap((value) => [value >> 8, value & 0xff]));

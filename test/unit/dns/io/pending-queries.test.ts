@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { PendingDnsQueries } from '../../../../dns/io/pending-queries.js';
+import { PendingDnsQueries } from '../../../../dns/io/pending-queries.ts';
 
 test('a full table aborts its oldest queries, however many clients have filled it', async () => {
   for (const clients of [8, 2048]) {

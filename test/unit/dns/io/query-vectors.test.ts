@@ -5,12 +5,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Answer } from 'dns-packet';
-import { parseNameServers } from '../../../../dns/resolv-conf.js';
-import { fromHex } from '../../../../lib/core/bytes.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { fromVector, type VectorEntry } from '../entries.js';
-import { ScriptedUpstream } from './scripted-upstream.js';
-import { type DecodedDnsResponse, DnsServerFixture, decodeAnswer } from './server-rig.js';
+import { parseNameServers } from '../../../../dns/resolv-conf.ts';
+import { fromHex } from '../../../../lib/core/bytes.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { fromVector, type VectorEntry } from '../entries.ts';
+import { ScriptedUpstream } from './scripted-upstream.ts';
+import { type DecodedDnsResponse, DnsServerFixture, decodeAnswer } from './server-rig.ts';
 
 interface QueryVector {
   readonly name: string;

@@ -6,13 +6,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { type DecodedPacket, decode, encode, type Packet, type RecordType } from 'dns-packet';
-import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.js';
-import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import type { Cidr } from '../../../../lib/core/ip.js';
-import type { LogFields, Logger } from '../../../../lib/core/log.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import { LOCAL_PEER } from '../entries.js';
+import { DnsServer, type DnsServerOptions } from '../../../../dns/io/dns-server.ts';
+import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import type { Cidr } from '../../../../lib/core/ip.ts';
+import type { LogFields, Logger } from '../../../../lib/core/log.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import { LOCAL_PEER } from '../entries.ts';
 
 const ANSWER_TIMEOUT_MS = 6000;
 

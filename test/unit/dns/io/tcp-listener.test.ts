@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import { connect, Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
-import { type DnsTcpQueryHandler, listenForDnsOverTcp } from '../../../../dns/io/tcp-listener.js';
+import { type DnsTcpQueryHandler, listenForDnsOverTcp } from '../../../../dns/io/tcp-listener.ts';
 
 /** Sends a one-byte message on a new connection. Resolves to whether the server replied. */
 function isAnswered(port: number): Promise<boolean> {

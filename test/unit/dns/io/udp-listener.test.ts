@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { readdirSync } from 'node:fs';
 import { test } from 'node:test';
-import { listenForDnsOverUdp } from '../../../../dns/io/udp-listener.js';
-import { waitFor } from '../../../support/wait.js';
+import { listenForDnsOverUdp } from '../../../../dns/io/udp-listener.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 test('every datagram of a burst is delivered, in order', async (t) => {
   const received: string[] = [];

@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.js';
+import { nameserverGossipCodec } from '../../../../dns/legacy/gossip-codec.ts';
 import {
   compareNameEntriesForDisplay,
   compareNameEntriesInWireOrder,
-} from '../../../../dns/name-entry.js';
-import { fromHex, toHex } from '../../../../lib/core/bytes.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { splitGobList } from '../../../../lib/core/gob/split-stream.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { entry, fromVector, type VectorEntry } from '../entries.js';
+} from '../../../../dns/name-entry.ts';
+import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { splitGobList } from '../../../../lib/core/gob/split-stream.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { entry, fromVector, type VectorEntry } from '../entries.ts';
 
 interface Message {
   readonly timestamp: number;

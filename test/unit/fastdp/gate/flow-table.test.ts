@@ -9,10 +9,10 @@ import {
   FLOW_KEY,
   FlowTable,
   MAX_FLOWS_PER_OWNER,
-} from '../../../../fastdp/gate/flow-table.js';
-import { mapFlowFile, openFlowFile } from '../../../../fastdp/gate/io/flow-file.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { createFlowMemory } from '../../../support/fakes/flow-memory.js';
+} from '../../../../fastdp/gate/flow-table.ts';
+import { mapFlowFile, openFlowFile } from '../../../../fastdp/gate/io/flow-file.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { createFlowMemory } from '../../../support/fakes/flow-memory.ts';
 
 const SECONDS = 120;
 const START_MS = 1_000_000;

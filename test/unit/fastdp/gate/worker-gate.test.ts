@@ -7,12 +7,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GateMemory } from '../../../../fastdp/gate/gate-memory.js';
-import type { Opening } from '../../../../fastdp/gate/gate-table.js';
-import { writeEncapsulationHeader, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { concatBytes } from '../../../../lib/core/bytes.js';
-import { ipBytes, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
+import { GateMemory } from '../../../../fastdp/gate/gate-memory.ts';
+import type { Opening } from '../../../../fastdp/gate/gate-table.ts';
+import { writeEncapsulationHeader, writeU48 } from '../../../../fastdp/packet/datagram-layout.ts';
+import { concatBytes } from '../../../../lib/core/bytes.ts';
+import { ipBytes, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -22,9 +22,9 @@ import {
   MAC_BROADCAST,
   MAC_C,
   vlanTaggedFrame,
-} from '../../../sim/world/frames.js';
-import { arp, KEY, NAME_A } from '../../../sim/world/two-planes.js';
-import { createFlowMemory } from '../../../support/fakes/flow-memory.js';
+} from '../../../sim/world/frames.ts';
+import { arp, KEY, NAME_A } from '../../../sim/world/two-planes.ts';
+import { createFlowMemory } from '../../../support/fakes/flow-memory.ts';
 
 const [HOME_MAC, SERVER_MAC, CABIN_MAC, SHED_MAC] = [MAC_A, MAC_B, MAC_C, MAC_C + 1];
 const [TCP, UDP, SYN, ACK] = [6, 17, 0x02, 0x10];

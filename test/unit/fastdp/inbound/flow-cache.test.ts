@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { InboundFlowCache } from '../../../../fastdp/inbound/flow-cache.js';
-import { ReceivedDatagram } from '../../../../fastdp/inbound/received-datagram.js';
-import type { Link } from '../../../../fastdp/link/link.js';
-import { FLOW_CACHE_TTL_MS } from '../../../../fastdp/mac-table.js';
-import { SocketAddress } from '../../../../lib/core/socket-address.js';
+import { InboundFlowCache } from '../../../../fastdp/inbound/flow-cache.ts';
+import { ReceivedDatagram } from '../../../../fastdp/inbound/received-datagram.ts';
+import type { Link } from '../../../../fastdp/link/link.ts';
+import { FLOW_CACHE_TTL_MS } from '../../../../fastdp/mac-table.ts';
+import { SocketAddress } from '../../../../lib/core/socket-address.ts';
 
 const LINK = {} as Link;
 const OTHER = {} as Link;

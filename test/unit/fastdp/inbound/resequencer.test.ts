@@ -1,11 +1,11 @@
 /** Tests the order in which a data plane delivers frames from a link that reorders datagrams. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RESEQUENCER_BYTES, WINDOW_DATAGRAMS } from '../../../../fastdp/inbound/resequencer.js';
-import { MAX_WAIT_MS } from '../../../../fastdp/link/reorder-detector.js';
-import type { DataCipher } from '../../../../mesh/overlay-transport.js';
-import { exchangeArp, pair, udp } from '../../../sim/world/two-planes.js';
-import { fc } from '../../../support/fast-check.js';
+import { RESEQUENCER_BYTES, WINDOW_DATAGRAMS } from '../../../../fastdp/inbound/resequencer.ts';
+import { MAX_WAIT_MS } from '../../../../fastdp/link/reorder-detector.ts';
+import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import { exchangeArp, pair, udp } from '../../../sim/world/two-planes.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const LATE_MS = 3;
 const range = (from: number, to: number): number[] =>

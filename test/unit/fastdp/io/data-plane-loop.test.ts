@@ -2,29 +2,29 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
-import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.js';
-import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
+import { DataPlaneLoop } from '../../../../fastdp/io/data-plane-loop.ts';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.ts';
 import type {
   DataPlaneCommand,
   DataPlaneThreadMessage,
   SleeveStatus,
-} from '../../../../fastdp/io/thread-messages.js';
-import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.js';
-import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/bpf-mac-address-map.js';
-import { concatBytes } from '../../../../lib/core/bytes.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { BpfMap } from '../../../../lib/sys/bpf/bpf.js';
-import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.js';
-import { loadSecretbox } from '../../../../lib/sys/crypto/secretbox.js';
-import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
-import { EventFd } from '../../../../lib/sys/eventfd.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.js';
-import { ethernet } from '../../../sim/world/frames.js';
-import { AGENT } from '../../../support/lab/workload.js';
-import { requireBpf, requireNetns, requireTun } from '../../../support/requirements.js';
-import { addNetns, sysctl, type TestNetns } from '../../lib/sys/netns-lab.js';
+} from '../../../../fastdp/io/thread-messages.ts';
+import { makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.ts';
+import { MAC_ADDRESS_MAP_SPEC } from '../../../../fastdp/kernel/io/bpf-mac-address-map.ts';
+import { concatBytes } from '../../../../lib/core/bytes.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { BpfMap } from '../../../../lib/sys/bpf/bpf.ts';
+import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.ts';
+import { loadSecretbox } from '../../../../lib/sys/crypto/secretbox.ts';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.ts';
+import { EventFd } from '../../../../lib/sys/eventfd.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.ts';
+import { ethernet } from '../../../sim/world/frames.ts';
+import { AGENT } from '../../../support/lab/workload.ts';
+import { requireBpf, requireNetns, requireTun } from '../../../support/requirements.ts';
+import { addNetns, sysctl, type TestNetns } from '../../lib/sys/netns-lab.ts';
 
 const localPeer = 1 as PeerName;
 const NEIGHBOURS = 100;

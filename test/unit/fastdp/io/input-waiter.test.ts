@@ -6,7 +6,7 @@ import {
   BUSY_POLL_CPU_SHARE,
   InputWaiter,
   type InputWaiterOptions,
-} from '../../../../fastdp/io/input-waiter.js';
+} from '../../../../fastdp/io/input-waiter.ts';
 
 const POLL_MS = 0.002;
 const RUN_MS = 1000;

@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { readdirSync, readlinkSync } from 'node:fs';
 import { test } from 'node:test';
-import { runOffloadSelfTest } from '../../../../fastdp/io/offload-self-test.js';
+import { runOffloadSelfTest } from '../../../../fastdp/io/offload-self-test.ts';
 import {
   findPacketMismatch,
   makeTestFrame,
@@ -15,16 +15,16 @@ import {
   type TestPacket,
   verifyTapOffloads,
   verifyUdpOffloads,
-} from '../../../../fastdp/io/offload-self-test-traffic.js';
+} from '../../../../fastdp/io/offload-self-test-traffic.ts';
 import {
   OFFLOAD_NAMES,
   type OffloadName,
   OffloadStateTracker,
-} from '../../../../fastdp/io/offload-state-tracker.js';
-import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
-import { TCP, UDP } from '../../../../fastdp/packet/transport-protocol.js';
-import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
-import { requireNetns, requireTun } from '../../../support/requirements.js';
+} from '../../../../fastdp/io/offload-state-tracker.ts';
+import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.ts';
+import { TCP, UDP } from '../../../../fastdp/packet/transport-protocol.ts';
+import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.ts';
+import { requireNetns, requireTun } from '../../../support/requirements.ts';
 
 const copies = (sent: readonly TestPacket[]): TestPacket[] => sent.map((bytes) => bytes.slice());
 const swapped = (sent: readonly TestPacket[]): TestPacket[] => [...copies(sent)].reverse();
@@ -167,9 +167,9 @@ test('the offload self-test passes on the running kernel and leaks no file descr
 
 /** A script that prints the status of each offload on the kernel that runs it. */
 const PROGRAM = `
-import { OffloadStateTracker } from '${new URL('../../../../fastdp/io/offload-state-tracker.js', import.meta.url)}';
-import { runOffloadSelfTest } from '${new URL('../../../../fastdp/io/offload-self-test.js', import.meta.url)}';
-import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.js', import.meta.url)}';
+import { OffloadStateTracker } from '${new URL('../../../../fastdp/io/offload-state-tracker.ts', import.meta.url)}';
+import { runOffloadSelfTest } from '${new URL('../../../../fastdp/io/offload-self-test.ts', import.meta.url)}';
+import { TapDevice } from '${new URL('../../../../fastdp/io/tap-device.ts', import.meta.url)}';
 const offloads = new OffloadStateTracker();
 runOffloadSelfTest(offloads)();
 new TapDevice({ name: 'wtap', persist: false, offloads }, () => {}).close();

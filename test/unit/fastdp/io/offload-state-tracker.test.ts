@@ -6,7 +6,7 @@ import {
   OFFLOAD_NAMES,
   type OffloadName,
   OffloadStateTracker,
-} from '../../../../fastdp/io/offload-state-tracker.js';
+} from '../../../../fastdp/io/offload-state-tracker.ts';
 
 const enabled = (offloads: OffloadStateTracker): OffloadName[] =>
   OFFLOAD_NAMES.filter((name) => offloads.isEnabled(name));

@@ -7,15 +7,15 @@
  */
 import type { TestContext } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.js';
-import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
-import type { DataPlaneThreadOptions } from '../../../../fastdp/io/thread-messages.js';
-import type { Family } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { DataCipher, TransportEvent } from '../../../../mesh/overlay-transport.js';
-import { generousTimeoutMs } from '../../../support/wait.js';
-import { addNetns, addVethPair, type TestNetns } from '../../lib/sys/netns-lab.js';
+import type { DataPathFeature } from '../../../../fastdp/io/offload-state-tracker.ts';
+import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.ts';
+import type { DataPlaneThreadOptions } from '../../../../fastdp/io/thread-messages.ts';
+import type { Family } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { DataCipher, TransportEvent } from '../../../../mesh/overlay-transport.ts';
+import { generousTimeoutMs } from '../../../support/wait.ts';
+import { addNetns, addVethPair, type TestNetns } from '../../lib/sys/netns-lab.ts';
 
 const INNER_MTU = 1376;
 

@@ -10,28 +10,28 @@ import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.js';
-import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
-import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/thread-messages.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.js';
-import type { DataCipher } from '../../../../mesh/overlay-transport.js';
-import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
-import { AGENT } from '../../../support/lab/workload.js';
+import { OFFLOAD_NAMES, type OffloadName } from '../../../../fastdp/io/offload-state-tracker.ts';
+import { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.ts';
+import type { DataPlaneDeviceEvent } from '../../../../fastdp/io/thread-messages.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.ts';
+import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import { ALL_CIPHERS } from '../../../sim/world/two-planes.ts';
+import { AGENT } from '../../../support/lab/workload.ts';
 import {
   requireAegis,
   requireIpv6,
   requireNetns,
   requireTool,
   requireTun,
-} from '../../../support/requirements.js';
-import { searchSize } from '../../../support/thoroughness.js';
-import type { GroupsResult } from '../../../support/traffic/udp-groups.js';
-import { generousTimeoutMs } from '../../../support/wait.js';
-import { addNetns, type TestNetns } from '../../lib/sys/netns-lab.js';
+} from '../../../support/requirements.ts';
+import { searchSize } from '../../../support/thoroughness.ts';
+import type { GroupsResult } from '../../../support/traffic/udp-groups.ts';
+import { generousTimeoutMs } from '../../../support/wait.ts';
+import { addNetns, type TestNetns } from '../../lib/sys/netns-lab.ts';
 import {
   addPair,
   attachToBridge,
@@ -40,7 +40,7 @@ import {
   renewKeys,
   startSleeve,
   waitFor,
-} from './overlay-lab.js';
+} from './overlay-lab.ts';
 
 const localPeer = 1 as PeerName;
 /** Only stops a test that hangs. The steps have their own load-adjusted timeouts. */

@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { SharedMacTable, TapQueueSteering } from '../../../../fastdp/io/tap-queue-steering.js';
-import { concatBytes } from '../../../../lib/core/bytes.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { SharedMacTable, TapQueueSteering } from '../../../../fastdp/io/tap-queue-steering.ts';
+import { concatBytes } from '../../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   ethernet,
   ipv4Packet,
@@ -14,9 +14,9 @@ import {
   MAC_A,
   MAC_B,
   MAC_BROADCAST,
-} from '../../../sim/world/frames.js';
-import { arp, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
-import { requireBpf } from '../../../support/requirements.js';
+} from '../../../sim/world/frames.ts';
+import { arp, NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
+import { requireBpf } from '../../../support/requirements.ts';
 
 const A = NAME_A as PeerName;
 const B = NAME_B as PeerName;

@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../../fastdp/counters.js';
-import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { VNET_HEADER_BYTES } from '../../../../fastdp/io/offload/vnet-header.js';
-import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
-import type { TapFrameIo } from '../../../../fastdp/io/tap-device.js';
-import { READ_AHEAD, type TapQueue, TRIAL_MS } from '../../../../fastdp/io/tap-queue.js';
-import { TapReader } from '../../../../fastdp/io/tap-reader.js';
-import { TapWriter } from '../../../../fastdp/io/tap-writer.js';
-import { declareCFunction } from '../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../lib/sys/native-memory.js';
-import { flowFrame, flowOf, numberOf } from '../queue/frames.js';
+import { DataPlaneCounters } from '../../../../fastdp/counters.ts';
+import { DropReason } from '../../../../fastdp/drop-reason.ts';
+import { VNET_HEADER_BYTES } from '../../../../fastdp/io/offload/vnet-header.ts';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.ts';
+import type { TapFrameIo } from '../../../../fastdp/io/tap-device.ts';
+import { READ_AHEAD, type TapQueue, TRIAL_MS } from '../../../../fastdp/io/tap-queue.ts';
+import { TapReader } from '../../../../fastdp/io/tap-reader.ts';
+import { TapWriter } from '../../../../fastdp/io/tap-writer.ts';
+import { declareCFunction } from '../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../lib/sys/native-memory.ts';
+import { flowFrame, flowOf, numberOf } from '../queue/frames.ts';
 
 const FRAMES_PER_MS = 4;
 const PING = 99;

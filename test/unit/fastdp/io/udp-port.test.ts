@@ -2,17 +2,17 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import type { SendFailure } from '../../../../fastdp/datagram-and-tap-ports.js';
-import { UdpPort } from '../../../../fastdp/io/udp-port.js';
-import { type Family, parseIp } from '../../../../lib/core/ip.js';
-import { createUnderlayPath, type UnderlayPath } from '../../../../lib/core/socket-address.js';
-import { Errno } from '../../../../lib/sys/libc.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { PollSet } from '../../../../lib/sys/poll.js';
-import { ReceiveBatch } from '../../../../lib/sys/udp/receive-batch.js';
-import { ANY_ADDRESS, UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.js';
-import { requireIpv6, requireNetns } from '../../../support/requirements.js';
-import { addNetns, addVethPair } from '../../lib/sys/netns-lab.js';
+import type { SendFailure } from '../../../../fastdp/datagram-and-tap-ports.ts';
+import { UdpPort } from '../../../../fastdp/io/udp-port.ts';
+import { type Family, parseIp } from '../../../../lib/core/ip.ts';
+import { createUnderlayPath, type UnderlayPath } from '../../../../lib/core/socket-address.ts';
+import { Errno } from '../../../../lib/sys/libc.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { PollSet } from '../../../../lib/sys/poll.ts';
+import { ReceiveBatch } from '../../../../lib/sys/udp/receive-batch.ts';
+import { ANY_ADDRESS, UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.ts';
+import { requireIpv6, requireNetns } from '../../../support/requirements.ts';
+import { addNetns, addVethPair } from '../../lib/sys/netns-lab.ts';
 
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };
 

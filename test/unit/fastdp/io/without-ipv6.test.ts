@@ -6,12 +6,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.js';
+import { requireUserModeLinux } from '../../../support/lab/user-mode-linux.ts';
 
 const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
-import { SleeveTransport } from '${new URL('../../../../fastdp/io/sleeve-transport.js', import.meta.url)}';
+import { SleeveTransport } from '${new URL('../../../../fastdp/io/sleeve-transport.ts', import.meta.url)}';
 const say = (text) => console.log('log: ' + text);
 const log = { error: say, warn: say, info: say, debug: () => {} };
 const overlay = new SleeveTransport({ localPeer: 1, udpPort: 6783, tapName: 'wtap' }, log);

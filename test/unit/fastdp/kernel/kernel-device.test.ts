@@ -18,24 +18,24 @@ import {
   VNET_FLAG_NEEDS_CHECKSUM,
   VNET_HEADER_BYTES,
   VnetHeaderOffset,
-} from '../../../../fastdp/io/offload/vnet-header.js';
-import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.js';
-import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/bpf-mac-address-map.js';
-import { BpfMaps } from '../../../../fastdp/kernel/io/bpf-maps.js';
-import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/faulty-checksum-offload.js';
-import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxlan-device.js';
-import type { VxlanPeerRoute } from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { hasTxChecksumOffload } from '../../../../lib/sys/ethernet/ethtool.js';
-import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
-import { Tap } from '../../../../lib/sys/ethernet/tap.js';
-import { libc } from '../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../lib/sys/native-memory.js';
-import { RouteNetlink } from '../../../../lib/sys/netlink/rtnetlink.js';
-import { detachProgram } from '../../../../lib/sys/netlink/traffic-control.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { requireBpf, requireTool, requireTun } from '../../../support/requirements.js';
+} from '../../../../fastdp/io/offload/vnet-header.ts';
+import { ANY_VNI, makeVni, PUNT_HEADER_BYTES } from '../../../../fastdp/kernel/bpf-map-layout.ts';
+import { BpfMacAddressMap } from '../../../../fastdp/kernel/io/bpf-mac-address-map.ts';
+import { BpfMaps } from '../../../../fastdp/kernel/io/bpf-maps.ts';
+import { disableFaultyChecksumOffload } from '../../../../fastdp/kernel/io/faulty-checksum-offload.ts';
+import { removeVxlanDevice, VxlanDevice } from '../../../../fastdp/kernel/io/vxlan-device.ts';
+import type { VxlanPeerRoute } from '../../../../fastdp/kernel/vxlan-tunnel-manager.ts';
+import { type Family, type Ip, ipFamily, isIpv6, parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { hasTxChecksumOffload } from '../../../../lib/sys/ethernet/ethtool.ts';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.ts';
+import { Tap } from '../../../../lib/sys/ethernet/tap.ts';
+import { libc } from '../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../lib/sys/native-memory.ts';
+import { RouteNetlink } from '../../../../lib/sys/netlink/rtnetlink.ts';
+import { detachProgram } from '../../../../lib/sys/netlink/traffic-control.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { requireBpf, requireTool, requireTun } from '../../../support/requirements.ts';
 import {
   BROADCAST,
   EtherType,
@@ -45,8 +45,8 @@ import {
   Protocol,
   tcp,
   udp,
-} from '../../../support/traffic/frames.js';
-import { addNetns, addVethPair, sysctl, type TestNetns } from '../../lib/sys/netns-lab.js';
+} from '../../../support/traffic/frames.ts';
+import { addNetns, addVethPair, sysctl, type TestNetns } from '../../lib/sys/netns-lab.ts';
 
 const PORT = 6784;
 const UNDERLAYS = { 4: '192.0.2.', 6: 'fd00::' } as const;

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { makeVni } from '../../../../fastdp/kernel/bpf-map-layout.js';
+import { makeVni } from '../../../../fastdp/kernel/bpf-map-layout.ts';
 import {
   type FastPathMapOperations,
   type FrameCounts,
@@ -14,13 +14,13 @@ import {
   type VxlanPeerRoute,
   type VxlanSender,
   VxlanTunnelManager,
-} from '../../../../fastdp/kernel/vxlan-tunnel-manager.js';
-import { type Ip, parseIp } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+} from '../../../../fastdp/kernel/vxlan-tunnel-manager.ts';
+import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   TransportConnectionParams,
   TransportEvent,
-} from '../../../../mesh/overlay-transport.js';
+} from '../../../../mesh/overlay-transport.ts';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;

@@ -1,9 +1,9 @@
 /** Tests how a VXLAN path recovers after an outage. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { FastPathControlMessageType } from '../../../../fastdp/kernel/heartbeat-frame.js';
-import { VxlanTunnelStateMachine } from '../../../../fastdp/kernel/vxlan-tunnel-state-machine.js';
-import { parseIp } from '../../../../lib/core/ip.js';
+import { FastPathControlMessageType } from '../../../../fastdp/kernel/heartbeat-frame.ts';
+import { VxlanTunnelStateMachine } from '../../../../fastdp/kernel/vxlan-tunnel-state-machine.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
 
 test('an idle VXLAN tunnel sends a heartbeat when a delayed liveness reply arrives from the peer', () => {
   const remoteIp = parseIp('192.0.2.2');

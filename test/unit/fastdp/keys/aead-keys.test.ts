@@ -5,17 +5,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.js';
-import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
-import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { toHex } from '../../../../lib/core/bytes.js';
-import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.js';
-import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
-import { fc } from '../../../support/fast-check.js';
-import { RecordingAead } from '../fake-aead.js';
+import { DropReason } from '../../../../fastdp/drop-reason.ts';
+import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.ts';
+import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.ts';
+import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.ts';
+import { toHex } from '../../../../lib/core/bytes.ts';
+import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.ts';
+import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { RecordingAead } from '../fake-aead.ts';
 
 const aead = loadAesGcmBackend();
 const direction: KeyDerivationContext = {

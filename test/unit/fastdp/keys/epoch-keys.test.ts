@@ -2,10 +2,10 @@
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
-import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.js';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
+import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.ts';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
 
 const direction: KeyDerivationContext = {
   cipher: 'aes-256-gcm',

@@ -1,9 +1,9 @@
 /** Checks the NaCl replay window against Weave Net 2 test vectors and a simple reference model. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NaclReplayWindow } from '../../../../fastdp/keys/nacl-replay-window.js';
-import { fc } from '../../../support/fast-check.js';
-import { sleeveVectors } from '../bytes.js';
+import { NaclReplayWindow } from '../../../../fastdp/keys/nacl-replay-window.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { sleeveVectors } from '../bytes.ts';
 
 function offer(window: NaclReplayWindow, sequence: bigint): boolean {
   return window.accept(Number(sequence >> 32n), Number(sequence & 0xffff_ffffn));

@@ -3,14 +3,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { PairKeyring } from '../../../../fastdp/keys/peer-pair-keyring.js';
-import { fromHex, toHex } from '../../../../lib/core/bytes.js';
-import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { aead as aesGcm } from '../../../sim/world/data-planes.js';
-import { NAME_A, NAME_B } from '../../../sim/world/two-planes.js';
-import { RecordingAead } from '../fake-aead.js';
+import { DropReason } from '../../../../fastdp/drop-reason.ts';
+import { PairKeyring } from '../../../../fastdp/keys/peer-pair-keyring.ts';
+import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { aead as aesGcm } from '../../../sim/world/data-planes.ts';
+import { NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
+import { RecordingAead } from '../fake-aead.ts';
 
 const PAIR_KEY = fromHex('4e1b84fa7177ed5348d2cb599ce0c16222003ad86477ab59f9309fc0711e3fcf');
 /** Expected sealed frames from peer A to peer B in epoch 33, with counters 0 and 1. */

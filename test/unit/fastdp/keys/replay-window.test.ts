@@ -1,8 +1,8 @@
 /** Checks the sliding replay window against a simple reference model. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { REPLAY_WINDOW_SIZE, ReplayWindow } from '../../../../fastdp/keys/replay-window.js';
-import { fc } from '../../../support/fast-check.js';
+import { REPLAY_WINDOW_SIZE, ReplayWindow } from '../../../../fastdp/keys/replay-window.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 function offer(window: ReplayWindow, number: number): boolean {
   if (!window.isFresh(number)) return false;

@@ -1,9 +1,9 @@
 /** Tests the measurement of workload frame loss, alone and between two data planes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
-import { FrameLossMeter } from '../../../../fastdp/link/frame-loss-meter.js';
-import { exchangeArp, pair, udp } from '../../../sim/world/two-planes.js';
+import { PeerTrafficCounters } from '../../../../fastdp/counters.ts';
+import { FrameLossMeter } from '../../../../fastdp/link/frame-loss-meter.ts';
+import { exchangeArp, pair, udp } from '../../../sim/world/two-planes.ts';
 
 test('both ends count the frames that a policer drops while it lets all probes pass', () => {
   const planes = pair('aes-256-gcm');

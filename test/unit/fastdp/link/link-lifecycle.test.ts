@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
-import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeat-monitor.js';
+import { PeerTrafficCounters } from '../../../../fastdp/counters.ts';
+import { SLOW_HEARTBEAT_INTERVAL_MS } from '../../../../fastdp/link/legacy/heartbeat-monitor.ts';
 import {
   LINK_DOWN_REPORT_DELAY_MS,
   type LinkAction,
   LinkLifecycle,
   type LinkLifecycleOptions,
-} from '../../../../fastdp/link/link-lifecycle.js';
-import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { SocketAddress } from '../../../../lib/core/socket-address.js';
-import type { DataCipher } from '../../../../mesh/overlay-transport.js';
-import { UID } from '../../../sim/world/data-planes.js';
+} from '../../../../fastdp/link/link-lifecycle.ts';
+import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../../lib/core/socket-address.ts';
+import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import { UID } from '../../../sim/world/data-planes.ts';
 
 const HIGH = Number(UID >> 32n);
 const LOW = Number(UID & 0xffff_ffffn);

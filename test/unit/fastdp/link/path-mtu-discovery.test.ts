@@ -1,10 +1,10 @@
 /** Tests path MTU discovery, both against Weave Net 2 test vectors and on simulated paths. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PathMtuDiscovery } from '../../../../fastdp/link/path-mtu-discovery.js';
-import type { Family } from '../../../../lib/core/ip.js';
-import { fc } from '../../../support/fast-check.js';
-import { sleeveVectors } from '../bytes.js';
+import { PathMtuDiscovery } from '../../../../fastdp/link/path-mtu-discovery.ts';
+import type { Family } from '../../../../lib/core/ip.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { sleeveVectors } from '../bytes.ts';
 
 /**
  * A simulated path that acknowledges probes. `passes` is the largest overlay MTU that gets through.

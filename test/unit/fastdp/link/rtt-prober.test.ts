@@ -5,9 +5,9 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
-import { RttProber } from '../../../../fastdp/link/rtt-prober.js';
-import { DataPlaneNetwork, setRoutes } from '../../../sim/world/data-planes.js';
+import { PeerTrafficCounters } from '../../../../fastdp/counters.ts';
+import { RttProber } from '../../../../fastdp/link/rtt-prober.ts';
+import { DataPlaneNetwork, setRoutes } from '../../../sim/world/data-planes.ts';
 import {
   ALL_CIPHERS,
   type DataPlanePair,
@@ -17,7 +17,7 @@ import {
   NAME_B,
   pair,
   udp,
-} from '../../../sim/world/two-planes.js';
+} from '../../../sim/world/two-planes.ts';
 
 const linkOf = ({ network, a }: DataPlanePair) => a.plane.status(network.nowMs).links[0];
 

@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import {
   GSO_PROBE_COUNT,
   UdpGsoLossDetector,
-} from '../../../../fastdp/link/udp-gso-loss-detector.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../fastdp/link/udp-gso-loss-detector.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 /**
  * Simulates continuous large traffic, with `isLost` deciding the fate of each probe. Returns the

@@ -1,14 +1,14 @@
 /** Tests the timing of the search for a UDP path and of its failure, and path validation. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PeerTrafficCounters } from '../../../../fastdp/counters.js';
+import { PeerTrafficCounters } from '../../../../fastdp/counters.ts';
 import {
   LinkControlMessageType,
   ReachabilityFrame,
-} from '../../../../fastdp/link/reachability-monitor.js';
-import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { SocketAddress } from '../../../../lib/core/socket-address.js';
+} from '../../../../fastdp/link/reachability-monitor.ts';
+import { UdpPathSelector } from '../../../../fastdp/link/udp-path-selector.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../../lib/core/socket-address.ts';
 
 test('a request for probes does not postpone the search for a path', () => {
   const remote = SocketAddress.of({ ip: parseIp('198.51.100.1'), port: 6783 });

@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ARP_REPLY_TIMEOUT_MS } from '../../../../fastdp/outbound/arp-unicast-converter.js';
-import { writeU16, writeU32, writeU48 } from '../../../../fastdp/packet/datagram-layout.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
-import { ethernet, MAC_A, MAC_B, MAC_BROADCAST, MAC_C } from '../../../sim/world/frames.js';
-import { NAME_A, NAME_B, NAME_C } from '../../../sim/world/two-planes.js';
+import { ARP_REPLY_TIMEOUT_MS } from '../../../../fastdp/outbound/arp-unicast-converter.ts';
+import { writeU16, writeU32, writeU48 } from '../../../../fastdp/packet/datagram-layout.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.ts';
+import { ethernet, MAC_A, MAC_B, MAC_BROADCAST, MAC_C } from '../../../sim/world/frames.ts';
+import { NAME_A, NAME_B, NAME_C } from '../../../sim/world/two-planes.ts';
 
 /** A delay long enough that the next request is not treated as a retry. */
 const LATER_MS = 6_000;

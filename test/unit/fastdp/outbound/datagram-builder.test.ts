@@ -4,18 +4,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../../fastdp/counters.js';
-import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { openDatagram } from '../../../../fastdp/inbound/open-datagram.js';
-import { Link } from '../../../../fastdp/link/link.js';
-import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.js';
-import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { DataCipher } from '../../../../mesh/overlay-transport.js';
-import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.js';
-import { ALL_CIPHERS } from '../../../sim/world/two-planes.js';
-import { fc } from '../../../support/fast-check.js';
-import { makeReceivedDatagram } from '../bytes.js';
+import { DataPlaneCounters } from '../../../../fastdp/counters.ts';
+import { DropReason } from '../../../../fastdp/drop-reason.ts';
+import { openDatagram } from '../../../../fastdp/inbound/open-datagram.ts';
+import { Link } from '../../../../fastdp/link/link.ts';
+import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.ts';
+import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.ts';
+import { ALL_CIPHERS } from '../../../sim/world/two-planes.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { makeReceivedDatagram } from '../bytes.ts';
 
 const LOCAL = 0x8200_0000_00ff as PeerName;
 const KEY = new Uint8Array(32).fill(3);

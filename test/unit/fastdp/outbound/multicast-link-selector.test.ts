@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ActivePeerTracker } from '../../../../fastdp/active-peer-tracker.js';
-import type { ForwardingTable } from '../../../../fastdp/forwarding-table.js';
-import { MulticastLinkSelector } from '../../../../fastdp/outbound/multicast-link-selector.js';
-import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
-import type { Mac } from '../../../../lib/core/mac.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.js';
-import { ethernet, ipv4Packet, MAC_A, MAC_B } from '../../../sim/world/frames.js';
+import { ActivePeerTracker } from '../../../../fastdp/active-peer-tracker.ts';
+import type { ForwardingTable } from '../../../../fastdp/forwarding-table.ts';
+import { MulticastLinkSelector } from '../../../../fastdp/outbound/multicast-link-selector.ts';
+import { Frame, parseFrame } from '../../../../fastdp/packet/frame.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.ts';
+import { ethernet, ipv4Packet, MAC_A, MAC_B } from '../../../sim/world/frames.ts';
 
 const GROUP = 0x0100_5e01_0203;
 const OTHER = 0x0100_5e01_0204;

@@ -1,8 +1,8 @@
 /** Tests copying between views of the same ArrayBuffer and of different ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BufferCopier } from '../../../../fastdp/packet/buffer-copier.js';
-import { fc } from '../../../support/fast-check.js';
+import { BufferCopier } from '../../../../fastdp/packet/buffer-copier.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 test('the buffer copier copies exactly the requested bytes within and between ArrayBuffers', async () => {
   const memory = new ArrayBuffer(4096);

@@ -4,23 +4,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
+import { Frame, parseFrame } from '../../../../fastdp/packet/frame.ts';
 import {
   buildMembershipQuery,
   classifyMulticastFrame,
   MulticastFrameKind,
   parseMembershipReports,
-} from '../../../../fastdp/packet/igmp-mld.js';
-import { fromHex, toHex } from '../../../../lib/core/bytes.js';
-import type { Mac } from '../../../../lib/core/mac.js';
+} from '../../../../fastdp/packet/igmp-mld.ts';
+import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
 import {
   formatMulticastGroup,
   type MulticastGroup,
   type MulticastMembershipQuery,
   multicastGroupToMac,
   readMulticastGroup,
-} from '../../../../lib/core/multicast-group.js';
-import { ethernet, ipv4Packet, vlanTaggedFrame } from '../../../sim/world/frames.js';
+} from '../../../../lib/core/multicast-group.ts';
+import { ethernet, ipv4Packet, vlanTaggedFrame } from '../../../sim/world/frames.ts';
 
 const IGMP_HEAD = '01005e000016620303ed2713080046c00028000040000102f9ee0a090002e000001694040000';
 const MLD_HEAD =

@@ -3,10 +3,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.js';
-import { ethernet, ipv4Packet, ipv6Packet } from '../../../sim/world/frames.js';
-import { fc } from '../../../support/fast-check.js';
-import { buildIpFrame, pseudoHeaderSum } from '../io/offload/frames.js';
+import { PartialChecksum } from '../../../../fastdp/packet/partial-checksum.ts';
+import { ethernet, ipv4Packet, ipv6Packet } from '../../../sim/world/frames.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { buildIpFrame, pseudoHeaderSum } from '../io/offload/frames.ts';
 
 const shape = fc.record({
   ipv6: fc.boolean(),

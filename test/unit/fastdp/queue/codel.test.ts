@@ -1,7 +1,7 @@
 /** Tests CoDel's control law against RFC 8289, with one frame per millisecond. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CODEL_TARGET_MS, Codel } from '../../../../fastdp/queue/codel.js';
+import { CODEL_TARGET_MS, Codel } from '../../../../fastdp/queue/codel.ts';
 
 /** Returns the times in the range at which CoDel signals. */
 function signalTimes(codel: Codel, fromMs: number, toMs: number, waitedMs: number): number[] {

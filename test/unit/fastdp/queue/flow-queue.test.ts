@@ -1,13 +1,13 @@
 /** Tests the scheduling, the drops and the memory management of the flow queue. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DataPlaneCounters } from '../../../../fastdp/counters.js';
-import { DropReason } from '../../../../fastdp/drop-reason.js';
-import { Ecn } from '../../../../fastdp/packet/ecn.js';
-import { FlowQueue, MAX_QUEUED_FRAMES } from '../../../../fastdp/queue/flow-queue.js';
-import { NO_ENTRY } from '../../../../fastdp/queue/frame-ring.js';
-import { fc } from '../../../support/fast-check.js';
-import { ecnOf, flowFrame, flowOf, MIN_FRAME_BYTES, numberOf } from './frames.js';
+import { DataPlaneCounters } from '../../../../fastdp/counters.ts';
+import { DropReason } from '../../../../fastdp/drop-reason.ts';
+import { Ecn } from '../../../../fastdp/packet/ecn.ts';
+import { FlowQueue, MAX_QUEUED_FRAMES } from '../../../../fastdp/queue/flow-queue.ts';
+import { NO_ENTRY } from '../../../../fastdp/queue/frame-ring.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { ecnOf, flowFrame, flowOf, MIN_FRAME_BYTES, numberOf } from './frames.ts';
 
 const PING = 99;
 

@@ -1,7 +1,7 @@
 /** Builds numbered frames of distinct flows, for the queue and ECN tests. */
-import { checksumAdd, checksumFinish } from '../../../../fastdp/packet/checksum.js';
-import { readU16, writeU16 } from '../../../../fastdp/packet/datagram-layout.js';
-import { ethernet, ipv4Packet } from '../../../sim/world/frames.js';
+import { checksumAdd, checksumFinish } from '../../../../fastdp/packet/checksum.ts';
+import { readU16, writeU16 } from '../../../../fastdp/packet/datagram-layout.ts';
+import { ethernet, ipv4Packet } from '../../../sim/world/frames.ts';
 
 export const MIN_FRAME_BYTES = 44;
 

@@ -2,19 +2,19 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HostNameGuard } from '../../../../dns/host-name-guard.js';
-import { DnsNameTable } from '../../../../dns/name-table.js';
-import type { AddressGuardTable } from '../../../../fastdp/address-guard.js';
-import type { GrantsContext } from '../../../../features/access/context.js';
-import { GrantService } from '../../../../features/access/guards/grant-service.js';
-import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.js';
-import { cidrContains, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { fake, testContext } from '../../../support/context.js';
-import { hostKeyOf } from '../../../support/members.js';
-import { authorityOf } from '../../../support/policy-authority.js';
-import { createMember } from '../../properties/order/trust-consumers.js';
+import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
+import type { AddressGuardTable } from '../../../../fastdp/address-guard.ts';
+import type { GrantsContext } from '../../../../features/access/context.ts';
+import { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.ts';
+import { cidrContains, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { hostKeyOf } from '../../../support/members.ts';
+import { authorityOf } from '../../../support/policy-authority.ts';
+import { createMember } from '../../properties/order/trust-consumers.ts';
 
 const [HOME, CABIN, SERVER, OTHER] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
 const DOMAIN = 'weave.local.';

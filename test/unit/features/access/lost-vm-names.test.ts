@@ -5,9 +5,9 @@ import { test } from 'node:test';
 import {
   recordLostVmNames,
   updateLostVmNames,
-} from '../../../../features/access/tables/bridge-port-tracker.js';
-import { testContext } from '../../../support/context.js';
-import { link } from '../../host/linux/links.js';
+} from '../../../../features/access/tables/bridge-port-tracker.ts';
+import { testContext } from '../../../support/context.ts';
+import { link } from '../../host/linux/links.ts';
 
 test("an interface that has a lost VM port's index after a reboot is not taken for it", () => {
   let port = link({ index: 7, name: 'vnet0', kind: 'tun', master: 'weave', carrier: true });

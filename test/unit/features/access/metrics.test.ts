@@ -1,8 +1,8 @@
 /** Tests the metric of the connections that access rules deny. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DenialCounter, registerRuleMetrics } from '../../../../features/access/metrics.js';
-import { scrapeReport } from '../../../support/metrics.js';
+import { DenialCounter, registerRuleMetrics } from '../../../../features/access/metrics.ts';
+import { scrapeReport } from '../../../support/metrics.ts';
 
 test('denied connections are counted in a limited number of series, none of which is ever lost', async () => {
   const denials = new DenialCounter();

@@ -2,20 +2,20 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsNameTable } from '../../../../dns/name-table.js';
-import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
-import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.js';
-import { toNameEntry } from '../../../../features/access/names/target-record-trust.js';
-import { parseRule } from '../../../../features/access/rules/rule.js';
-import { RuleSource } from '../../../../features/access/rules/rule-source.js';
-import { accessStateSchema } from '../../../../features/access/state.js';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { testEnv } from '../../../support/env.js';
-import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.js';
-import { rulesContext } from '../../../support/rules-context.js';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
+import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.ts';
+import { toNameEntry } from '../../../../features/access/names/target-record-trust.ts';
+import { parseRule } from '../../../../features/access/rules/rule.ts';
+import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
+import { accessStateSchema } from '../../../../features/access/state.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { testEnv } from '../../../support/env.ts';
+import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.ts';
+import { rulesContext } from '../../../support/rules-context.ts';
 
 const createStore = () => new MemoryState(accessStateSchema.parse({}));
 

@@ -6,7 +6,7 @@ import {
   formatRuleFile,
   parseRule,
   parseRuleFile,
-} from '../../../../features/access/rules/rule.js';
+} from '../../../../features/access/rules/rule.ts';
 
 const DOMAIN = 'weave.local.';
 

@@ -7,8 +7,8 @@ import {
   formatRuleFileLine,
   parseCanonicalRule,
   parseRule,
-} from '../../../../features/access/rules/rule.js';
-import { fc } from '../../../support/fast-check.js';
+} from '../../../../features/access/rules/rule.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const parse = (text: string) => parseRule(...(text.split(' ') as [string, string]), 'weave.local.');
 

@@ -1,18 +1,18 @@
 /** Tests whom the survey asks, what it concludes, and how the overview words the result. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HostSurvey } from '../../../../features/dashboard/host-survey.js';
-import { MAX_SURVEYED_HOSTS, type SurveyedHost } from '../../../../lib/api/host-survey.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
+import { HostSurvey } from '../../../../features/dashboard/host-survey.ts';
+import { MAX_SURVEYED_HOSTS, type SurveyedHost } from '../../../../lib/api/host-survey.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { buildDashboardOverview } from '../../../../lib/health/build-overview.ts';
 import {
   idleClaims,
   nameOf,
   nicknameOf,
   type SimulatedFaults,
   syntheticReportWithRoles,
-} from '../../../support/browser/synthetic-network.js';
+} from '../../../support/browser/synthetic-network.ts';
 
 function createSurvey(count: number, abilities: Record<number, 'maybe' | 'no'> = {}) {
   const asked: [peer: number, id: number, digest: string][] = [];

@@ -1,11 +1,11 @@
 /** Tests when the dashboard samples the whole report, and when only the links. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetworkSampler } from '../../../../features/dashboard/network-sampler.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import type { Problem } from '../../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
-import { emptyReport } from '../../../support/fakes/reporter.js';
+import { NetworkSampler } from '../../../../features/dashboard/network-sampler.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import type { Problem } from '../../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
+import { emptyReport } from '../../../support/fakes/reporter.ts';
 
 /** `run` returns one character per interval: W for a whole report, l for one of the links. */
 async function createQuietSampler() {

@@ -1,14 +1,14 @@
 /** Tests how hosts share RTT measurements, and how the updates are rate-limited. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
-import { decodeRoundTripTimes } from '../../../../lib/api/network-overview.js';
-import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
+import { RttExchange } from '../../../../features/dashboard/rtt-exchange.ts';
+import { decodeRoundTripTimes } from '../../../../lib/api/network-overview.ts';
+import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   RecordPubSub,
   RecordSubscriber,
   SignedRecord,
-} from '../../../../mesh/records/signed-record.js';
+} from '../../../../mesh/records/signed-record.ts';
 
 const [SELF, ONE, TWO] = [1, 2, 3].map((digit) => `7a:00:00:00:00:0${digit}`) as [
   string,

@@ -1,10 +1,10 @@
 /** Helpers that parse router command lines for the Docker tests. */
 
 import assert from 'node:assert/strict';
-import type { DockerContext } from '../../../../features/docker/context.js';
-import { dockerStateSection } from '../../../../features/docker/state.js';
-import { parseStartupAction } from '../../../../router/options/router-config.js';
-import { type Fake, fake, testContext } from '../../../support/context.js';
+import type { DockerContext } from '../../../../features/docker/context.ts';
+import { dockerStateSection } from '../../../../features/docker/state.ts';
+import { parseStartupAction } from '../../../../router/options/router-config.ts';
+import { type Fake, fake, testContext } from '../../../support/context.ts';
 
 const start = (argv: readonly string[]) =>
   parseStartupAction({

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ContainerNetworkConfigurator } from '../../../../features/docker/container-network-configurator.js';
-import { DockerLeases } from '../../../../features/docker/leases.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { fake } from '../../../support/context.js';
-import { dockerContext } from './config-rig.js';
+import { ContainerNetworkConfigurator } from '../../../../features/docker/container-network-configurator.ts';
+import { DockerLeases } from '../../../../features/docker/leases.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { fake } from '../../../support/context.ts';
+import { dockerContext } from './config-rig.ts';
 
 const WEB = 'c'.repeat(64);
 const NETWORK = 'n'.repeat(64);

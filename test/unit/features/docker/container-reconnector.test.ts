@@ -4,11 +4,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ContainerReconnector } from '../../../../features/docker/container-reconnector.js';
-import type { PendingContainerReconnect } from '../../../../features/docker/state.js';
-import { testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
-import { dockerContext } from './config-rig.js';
+import { ContainerReconnector } from '../../../../features/docker/container-reconnector.ts';
+import type { PendingContainerReconnect } from '../../../../features/docker/state.ts';
+import { testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
+import { dockerContext } from './config-rig.ts';
 
 const SOCKET = '/run/docker.sock';
 const WEB: PendingContainerReconnect = {

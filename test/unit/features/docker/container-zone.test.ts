@@ -2,14 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LocalDnsZone } from '../../../../dns/local-zone.js';
-import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { parseAddressRecord, toReverseLookupName } from '../../../../dns/record-data.js';
-import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
-import { ContainerZone } from '../../../../features/docker/resolver/container-zone.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { fake } from '../../../support/context.js';
+import { LocalDnsZone } from '../../../../dns/local-zone.ts';
+import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
+import { parseAddressRecord, toReverseLookupName } from '../../../../dns/record-data.ts';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.ts';
+import { ContainerZone } from '../../../../features/docker/resolver/container-zone.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { fake } from '../../../support/context.ts';
 
 const domain = 'weave.local.';
 const [localPeer, worker] = [1, 2] as [PeerName, PeerName];

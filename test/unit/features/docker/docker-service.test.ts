@@ -8,15 +8,15 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
-import { DockerService } from '../../../../features/docker/docker-service.js';
-import { dockerStateSection, type StoredLease } from '../../../../features/docker/state.js';
-import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { fake, testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
-import { problemLines } from '../../../support/problems.js';
-import { waitFor } from '../../../support/wait.js';
+import { DockerService } from '../../../../features/docker/docker-service.ts';
+import { dockerStateSection, type StoredLease } from '../../../../features/docker/state.ts';
+import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
+import { problemLines } from '../../../support/problems.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const ADDRESS = '10.36.0.5';
 

@@ -6,11 +6,11 @@ import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { DockerEngineClient } from '../../../../features/docker/engine-client.js';
-import { DockerNetworkManager } from '../../../../features/docker/network-manager.js';
-import { removeNetworks } from '../../../../features/docker/remove-networks.js';
-import { testContext } from '../../../support/context.js';
-import { waitFor } from '../../../support/wait.js';
+import { DockerEngineClient } from '../../../../features/docker/engine-client.ts';
+import { DockerNetworkManager } from '../../../../features/docker/network-manager.ts';
+import { removeNetworks } from '../../../../features/docker/remove-networks.ts';
+import { testContext } from '../../../support/context.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 async function listen(t: TestContext, path: string, answer: RequestListener): Promise<string> {
   const server = createServer(answer);

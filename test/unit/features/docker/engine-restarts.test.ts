@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
-import type { ListedContainer } from '../../../../features/docker/engine-client.js';
-import { EngineOutageMonitor } from '../../../../features/docker/engine-outage-monitor.js';
-import type { FailedStart } from '../../../../features/docker/state.js';
-import { formatProblem } from '../../../../lib/core/problem.js';
-import { testEnv } from '../../../support/env.js';
-import { dockerContext } from './config-rig.js';
+import { DeferredStarts } from '../../../../features/docker/deferred-starts.ts';
+import type { ListedContainer } from '../../../../features/docker/engine-client.ts';
+import { EngineOutageMonitor } from '../../../../features/docker/engine-outage-monitor.ts';
+import type { FailedStart } from '../../../../features/docker/state.ts';
+import { formatProblem } from '../../../../lib/core/problem.ts';
+import { testEnv } from '../../../support/env.ts';
+import { dockerContext } from './config-rig.ts';
 
 const ENGINE = '/var/run/docker.sock';
 const NOT_FOUND = 'failed to set up container networking: plugin "mesh" not found';

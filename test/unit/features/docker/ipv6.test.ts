@@ -1,31 +1,31 @@
 /** Tests the addresses, records, gateway and published ports of Docker networks with IPv6. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { DockerNetwork } from '../../../../features/docker/engine-client.js';
-import { DualStackGateway } from '../../../../features/docker/ipv6/dual-stack-gateway.js';
+import type { DockerNetwork } from '../../../../features/docker/engine-client.ts';
+import { DualStackGateway } from '../../../../features/docker/ipv6/dual-stack-gateway.ts';
 import {
   assertUsablePools,
   chooseIpv6Address,
   createIpv6Pool,
-} from '../../../../features/docker/ipv6/ipv6-pools.js';
+} from '../../../../features/docker/ipv6/ipv6-pools.ts';
 import {
   buildProxyRules,
   toPublishedPorts,
-} from '../../../../features/docker/ipv6/published-ports.js';
-import { DockerLeases } from '../../../../features/docker/leases.js';
-import { findConflicts } from '../../../../features/docker/network-conflicts.js';
-import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
+} from '../../../../features/docker/ipv6/published-ports.ts';
+import { DockerLeases } from '../../../../features/docker/leases.ts';
+import { findConflicts } from '../../../../features/docker/network-conflicts.ts';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.ts';
 import {
   encodeIpv6Record,
   encodeNetworkEntries,
   IPV6_RECORD_NUMBER,
   type NetworkEntry,
-} from '../../../../features/docker/network-entry.js';
-import { parseNetworkOptions } from '../../../../features/docker/network-manager.js';
-import { formatCidr, networkOf, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { dockerContext } from './config-rig.js';
+} from '../../../../features/docker/network-entry.ts';
+import { parseNetworkOptions } from '../../../../features/docker/network-manager.ts';
+import { formatCidr, networkOf, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { dockerContext } from './config-rig.ts';
 
 const OVERLAY = parseCidr('fdff::/96');
 const [HOME, WORKER] = [1, 2] as [PeerName, PeerName];

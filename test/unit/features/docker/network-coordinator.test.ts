@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { DockerContext } from '../../../../features/docker/context.js';
-import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
-import { problemLines } from '../../../support/problems.js';
+import type { DockerContext } from '../../../../features/docker/context.ts';
+import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 /** Returns the problems of a host with a used bridge that is named like a network on host2. */
 async function findProblems(Labels: Record<string, string> | null): Promise<string[]> {

@@ -1,10 +1,10 @@
 /** Tests that a worker's records cannot make the directory slow. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
-import type { NetworkEntry } from '../../../../features/docker/network-entry.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.ts';
+import type { NetworkEntry } from '../../../../features/docker/network-entry.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 
 const [HOME, WORKER] = [1, 2] as [PeerName, PeerName];
 const COUNT = 200;

@@ -1,7 +1,7 @@
 /** Tests parsing of the router's Docker options. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseRouterConfig, routerConfigError } from './config-rig.js';
+import { parseRouterConfig, routerConfigError } from './config-rig.ts';
 
 test('both Docker network drivers are enabled by default', () => {
   const { meshSocket, globalSocket } = parseRouterConfig().docker;

@@ -6,24 +6,24 @@
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { DeferredStarts } from '../../../../features/docker/deferred-starts.js';
-import type { ListedContainer } from '../../../../features/docker/engine-client.js';
-import { IpamDriver } from '../../../../features/docker/ipam-driver.js';
-import { DockerLeases } from '../../../../features/docker/leases.js';
-import { NetworkDriver } from '../../../../features/docker/network-driver.js';
-import type { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.js';
-import { createPluginListener } from '../../../../features/docker/plugin-request-handler.js';
-import type { DockerNetworkSettings } from '../../../../features/docker/state.js';
-import type { IpamClient } from '../../../../ipam/io/ipam-client.js';
-import { NONE_FREE } from '../../../../ipam/problems.js';
-import { cidrToHostRange } from '../../../../ipam/space/address-range.js';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { formatCidr, type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { fake } from '../../../support/context.js';
-import { inject } from '../../../support/inject.js';
-import { dockerContext } from './config-rig.js';
+import { DeferredStarts } from '../../../../features/docker/deferred-starts.ts';
+import type { ListedContainer } from '../../../../features/docker/engine-client.ts';
+import { IpamDriver } from '../../../../features/docker/ipam-driver.ts';
+import { DockerLeases } from '../../../../features/docker/leases.ts';
+import { NetworkDriver } from '../../../../features/docker/network-driver.ts';
+import type { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.ts';
+import { createPluginListener } from '../../../../features/docker/plugin-request-handler.ts';
+import type { DockerNetworkSettings } from '../../../../features/docker/state.ts';
+import type { IpamClient } from '../../../../ipam/io/ipam-client.ts';
+import { NONE_FREE } from '../../../../ipam/problems.ts';
+import { cidrToHostRange } from '../../../../ipam/space/address-range.ts';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { formatCidr, type Ip, parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import { fake } from '../../../support/context.ts';
+import { inject } from '../../../support/inject.ts';
+import { dockerContext } from './config-rig.ts';
 
 // The driver's timeouts pass a thousand times faster.
 mock.method(AbortSignal, 'timeout', (ms: number) => {

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DockerLeases } from '../../../../features/docker/leases.js';
-import { ResolverManager } from '../../../../features/docker/resolver/resolver-manager.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { dockerContext } from './config-rig.js';
+import { DockerLeases } from '../../../../features/docker/leases.ts';
+import { ResolverManager } from '../../../../features/docker/resolver/resolver-manager.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { dockerContext } from './config-rig.ts';
 
 test('a container that is never identified is reported until it leaves', async () => {
   let nowMs = 0;

@@ -4,10 +4,10 @@ import { test } from 'node:test';
 import {
   planPlacement,
   readSignedPlacements,
-} from '../../../../features/docker/placements/signed-placements.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { createMember, TRUST_CHANGES } from '../../properties/order/trust-consumers.js';
+} from '../../../../features/docker/placements/signed-placements.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { createMember, TRUST_CHANGES } from '../../properties/order/trust-consumers.ts';
 
 const WORKER = 5;
 type Places = Record<number, readonly string[]>;

@@ -5,11 +5,11 @@ import {
   adviseOnBlock,
   EXIT_GRACE_MS,
   ExitSelector,
-} from '../../../../features/gateway/exit-node/exit-selector.js';
-import { askInTurn } from '../../../../features/gateway/exit-node/uplink-dns-lookup.js';
-import { decodeExitRecord, encodeExitRecord } from '../../../../features/gateway/route-record.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+} from '../../../../features/gateway/exit-node/exit-selector.ts';
+import { askInTurn } from '../../../../features/gateway/exit-node/uplink-dns-lookup.ts';
+import { decodeExitRecord, encodeExitRecord } from '../../../../features/gateway/route-record.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 
 const VIA = parseIp('10.32.0.2');
 const PRESENT = {

@@ -1,11 +1,11 @@
 /** Tests the environment variables of the Kubernetes manifest. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { mergeManifestSettings } from '../../../../features/kubernetes/options.js';
-import { formatCidr } from '../../../../lib/core/ip.js';
-import { parseCommandLineSettings } from '../../../../router/options/option-sources.js';
-import { optionSpecs } from '../../../../router/options/option-table.js';
-import { type LoadedConfig, parseStartupAction } from '../../../../router/options/router-config.js';
+import { mergeManifestSettings } from '../../../../features/kubernetes/options.ts';
+import { formatCidr } from '../../../../lib/core/ip.ts';
+import { parseCommandLineSettings } from '../../../../router/options/option-sources.ts';
+import { optionSpecs } from '../../../../router/options/option-table.ts';
+import { type LoadedConfig, parseStartupAction } from '../../../../router/options/router-config.ts';
 
 const NODE = { HOSTNAME: 'node-a' };
 

@@ -2,17 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { findLinkFault } from '../../../../features/membership/expiry-service.js';
-import { buildMembersReport } from '../../../../features/membership/member-directory.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { findIpv6RangeWarning } from '../../../../router/peers/index.js';
-import { buildReport } from '../../../../router/report/build-report.js';
-import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
-import { hostKeyOf } from '../../../support/members.js';
-import { connection, mesh, sampleReportInput } from '../../router/report/report-rig.js';
-import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.js';
+import { findLinkFault } from '../../../../features/membership/expiry-service.ts';
+import { buildMembersReport } from '../../../../features/membership/member-directory.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { buildDashboardOverview } from '../../../../lib/health/build-overview.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { findIpv6RangeWarning } from '../../../../router/peers/index.ts';
+import { buildReport } from '../../../../router/report/build-report.ts';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.ts';
+import { hostKeyOf } from '../../../support/members.ts';
+import { connection, mesh, sampleReportInput } from '../../router/report/report-rig.ts';
+import { identityOf, MemberRig, nameOf, replicate, START_MS } from './member-rig.ts';
 
 /** Returns the lines of `weave status members` without peer names, fingerprints and times. */
 const memberLines = (rig: MemberRig): string[] =>

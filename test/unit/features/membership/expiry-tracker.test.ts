@@ -5,7 +5,7 @@ import {
   CONNECT_GRACE_MS,
   ExpiryTracker,
   type ObservedMember,
-} from '../../../../features/membership/expiry-tracker.js';
+} from '../../../../features/membership/expiry-tracker.ts';
 
 const TIMEOUT_MS = 300_000;
 const HOUR_MS = 3_600_000;

@@ -2,15 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { GrantsContext } from '../../../../features/access/context.js';
-import { GrantService } from '../../../../features/access/guards/grant-service.js';
-import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.js';
-import { fromHex } from '../../../../lib/core/bytes.js';
-import { hostHolder } from '../../../../mesh/members/grants.js';
-import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.js';
-import { fake } from '../../../support/context.js';
-import { listPublications } from '../../../support/policy-authority.js';
-import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
+import type { GrantsContext } from '../../../../features/access/context.ts';
+import { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.ts';
+import { fromHex } from '../../../../lib/core/bytes.ts';
+import { hostHolder } from '../../../../mesh/members/grants.ts';
+import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.ts';
+import { fake } from '../../../support/context.ts';
+import { listPublications } from '../../../support/policy-authority.ts';
+import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 const TOKEN = '11'.repeat(8);
 const WORKER = { isAdmin: false, tokenId: null };

@@ -1,17 +1,17 @@
 /** Tests the hand-over of a network from host 2, its founder, to host 1. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { findHandOverObstacle } from '../../../../features/membership/hand-over-conditions.js';
-import { HandOverService } from '../../../../features/membership/hand-over-service.js';
-import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.js';
-import { toHex } from '../../../../lib/core/bytes.js';
-import { computeHostId } from '../../../../lib/core/crypto/host-key.js';
-import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.js';
-import { hostHolder } from '../../../../mesh/members/grants.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { memberContext } from '../../../support/member-context.js';
-import { identityOf, MemberRig, nameOf, replicate } from './member-rig.js';
+import { findHandOverObstacle } from '../../../../features/membership/hand-over-conditions.ts';
+import { HandOverService } from '../../../../features/membership/hand-over-service.ts';
+import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.ts';
+import { toHex } from '../../../../lib/core/bytes.ts';
+import { computeHostId } from '../../../../lib/core/crypto/host-key.ts';
+import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.ts';
+import { hostHolder } from '../../../../mesh/members/grants.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { memberContext } from '../../../support/member-context.ts';
+import { identityOf, MemberRig, nameOf, replicate } from './member-rig.ts';
 
 function setUp() {
   const rig = new MemberRig();

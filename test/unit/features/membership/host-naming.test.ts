@@ -1,14 +1,14 @@
 /** Tests when an admin confirms its own host name, and which names it withholds from new hosts. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { DnsNameTable } from '../../../../dns/name-table.js';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
 import {
   confirmOwnNameWhenSynced,
   isNameWithheld,
-} from '../../../../features/membership/host-naming.js';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { networkPassword } from '../../../support/members.js';
-import { addRule, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
+} from '../../../../features/membership/host-naming.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { networkPassword } from '../../../support/members.ts';
+import { addRule, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 /** Starts confirming the name of a host that has no configured peers. */
 function start(t: TestContext, { env, context }: MemberRig) {

@@ -8,38 +8,38 @@ import { type TestContext, test } from 'node:test';
 import {
   planPlacement,
   readSignedPlacements,
-} from '../../../../features/docker/placements/signed-placements.js';
-import { JoinService } from '../../../../features/membership/join-service.js';
-import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.js';
-import { formatPublication } from '../../../../features/publications/publication.js';
+} from '../../../../features/docker/placements/signed-placements.ts';
+import { JoinService } from '../../../../features/membership/join-service.ts';
+import type { JoinTokenLimits } from '../../../../features/membership/join-token-registry.ts';
+import { formatPublication } from '../../../../features/publications/publication.ts';
 import {
   JoinExchange,
   type JoiningIdentity,
   runJoinInitiator,
-} from '../../../../lib/api/join/exchange.js';
-import { type JoinToken, parseJoinToken } from '../../../../lib/api/join/token.js';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { HostKey } from '../../../../lib/core/crypto/host-key.js';
+} from '../../../../lib/api/join/exchange.ts';
+import { type JoinToken, parseJoinToken } from '../../../../lib/api/join/token.ts';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import {
   formatNetworkPassword,
   parseNetworkPassword,
-} from '../../../../lib/core/crypto/network-password.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.js';
-import { hostHolder } from '../../../../mesh/members/grants.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+} from '../../../../lib/core/crypto/network-password.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.ts';
+import { hostHolder } from '../../../../mesh/members/grants.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import {
   ACCEPT_INTERVAL_MS,
   ACCEPT_RATE_LIMIT_BURST,
   MAX_QUEUED_CONNECTIONS,
-} from '../../../../mesh/peer/accept-rate-limiter.js';
-import { testEnv } from '../../../support/env.js';
-import { memberContext } from '../../../support/member-context.js';
-import { listPublications } from '../../../support/policy-authority.js';
-import { addRule, replicate } from './member-rig.js';
+} from '../../../../mesh/peer/accept-rate-limiter.ts';
+import { testEnv } from '../../../support/env.ts';
+import { memberContext } from '../../../support/member-context.ts';
+import { listPublications } from '../../../support/policy-authority.ts';
+import { addRule, replicate } from './member-rig.ts';
 
 const ISSUER = peerNameFromNumber(1);
 const newKey = (): HostKey => new HostKey(systemRandom.bytes(32));

@@ -5,9 +5,9 @@ import {
   getTokenState,
   JoinTokenRegistry,
   MAX_JOIN_TOKENS,
-} from '../../../../features/membership/join-token-registry.js';
-import { toHex } from '../../../../lib/core/bytes.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
+} from '../../../../features/membership/join-token-registry.ts';
+import { toHex } from '../../../../lib/core/bytes.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
 
 const DAY_MS = 86_400_000;
 /** Limits for a token that any number of hosts can use. */

@@ -3,27 +3,27 @@
  * fakes. Host N has the peer name 82:00:00:00:00:0N and the nickname `hostN`.
  */
 
-import type { JoinService } from '../../../../features/membership/join-service.js';
-import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.js';
-import { buildMembersReport } from '../../../../features/membership/member-directory.js';
-import { MembershipMonitor } from '../../../../features/membership/membership-monitor.js';
-import { RemovalAndRotationService } from '../../../../features/membership/removal-and-rotation-service.js';
-import type { ListedJoinToken } from '../../../../lib/api/join/join-endpoints.js';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
-import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
+import type { JoinService } from '../../../../features/membership/join-service.ts';
+import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.ts';
+import { buildMembersReport } from '../../../../features/membership/member-directory.ts';
+import { MembershipMonitor } from '../../../../features/membership/membership-monitor.ts';
+import { RemovalAndRotationService } from '../../../../features/membership/removal-and-rotation-service.ts';
+import type { ListedJoinToken } from '../../../../lib/api/join/join-endpoints.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   MembershipOptions,
   StoredMembershipState,
-} from '../../../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { buildReport } from '../../../../router/report/build-report.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { memberContext } from '../../../support/member-context.js';
-import { hostKeyOf, networkPassword } from '../../../support/members.js';
-import { connection, HOST1_PEER, mesh, sampleReportInput } from '../../router/report/report-rig.js';
+} from '../../../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { buildReport } from '../../../../router/report/build-report.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { memberContext } from '../../../support/member-context.ts';
+import { hostKeyOf, networkPassword } from '../../../support/members.ts';
+import { connection, HOST1_PEER, mesh, sampleReportInput } from '../../router/report/report-rig.ts';
 
 const PASSWORD = formatNetworkPassword(new Uint8Array(16).fill(1), new Uint8Array(32).fill(2));
 const HOUR_MS = 3_600_000;

@@ -6,12 +6,12 @@ import {
   findForkWarning,
   listMembershipWarnings,
   MembershipMonitor,
-} from '../../../../features/membership/membership-monitor.js';
-import { formatProblem, type Problem } from '../../../../lib/core/problem.js';
-import { removeHosts } from '../../../support/members.js';
-import { problemLines } from '../../../support/problems.js';
-import { connection } from '../../router/report/report-rig.js';
-import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
+} from '../../../../features/membership/membership-monitor.ts';
+import { formatProblem, type Problem } from '../../../../lib/core/problem.ts';
+import { removeHosts } from '../../../support/members.ts';
+import { problemLines } from '../../../support/problems.ts';
+import { connection } from '../../router/report/report-rig.ts';
+import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 const WORKER = { isAdmin: false, tokenId: null };
 

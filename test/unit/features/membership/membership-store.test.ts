@@ -13,23 +13,23 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { MembershipStore } from '../../../../features/membership/membership-store.js';
+import { MembershipStore } from '../../../../features/membership/membership-store.ts';
 import {
   hasStoredMembership,
   type PendingJoin,
   readPendingJoin,
   savePendingJoin,
-} from '../../../../lib/api/join/io/join-files.js';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { HostKey } from '../../../../lib/core/crypto/host-key.js';
-import { generateNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
-import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { discardHostKey } from '../../../../router/peers/change-identity.js';
-import { newHealth, testEnv } from '../../../support/env.js';
-import { membersOf } from '../../../support/members.js';
-import { problemLines } from '../../../support/problems.js';
+} from '../../../../lib/api/join/io/join-files.ts';
+import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
+import { generateNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { discardHostKey } from '../../../../router/peers/change-identity.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
+import { membersOf } from '../../../support/members.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 const NAME = 1 as PeerName;
 const PASSWORD = generateNetworkPassword(systemRandom);

@@ -1,14 +1,14 @@
 /** Tests what removals and password rotations keep, drop, save and report. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readMemberDirectory } from '../../../../features/membership/member-directory.js';
+import { readMemberDirectory } from '../../../../features/membership/member-directory.ts';
 import type {
   ChangeMembersRequest,
   ListedEntry,
   MembersChangePreview,
   MembersChangeResult,
-} from '../../../../lib/api/membership-endpoints.js';
-import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.js';
+} from '../../../../lib/api/membership-endpoints.ts';
+import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 const WORKER = { isAdmin: false, tokenId: null };
 

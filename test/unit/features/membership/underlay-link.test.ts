@@ -2,11 +2,11 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
-import { requireNetns, requireTool } from '../../../support/requirements.js';
+import { requireNetns, requireTool } from '../../../support/requirements.ts';
 
 test('a default route through the bridge does not hide the state of the link', (t) => {
   if (!requireNetns(t) || !requireTool(t, 'ip')) return;
-  const probes = new URL('../../../../features/membership/underlay-link.js', import.meta.url);
+  const probes = new URL('../../../../features/membership/underlay-link.ts', import.meta.url);
   const program = `import('${probes}').then((m) => console.log(m.isUnderlayLinkUp(['weave'])))`;
   const script = `set -e
     for name in eth0 weave; do

@@ -7,18 +7,18 @@ import { test } from 'node:test';
 import {
   buildMulticastReport,
   registerMulticastMetrics,
-} from '../../../../features/multicast/status.js';
-import type { PortSecurityReport } from '../../../../lib/api/status-report.js';
-import { parseMac } from '../../../../lib/core/mac.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { MulticastStreamStats } from '../../../../lib/core/protocol-status.js';
-import { stringifyReportJson } from '../../../../lib/core/report-json.js';
-import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
-import { buildReport } from '../../../../router/report/build-report.js';
-import { statusViewRenderers } from '../../../../router/report/status-views.js';
-import { scrapeReport } from '../../../support/metrics.js';
-import { type ServedReport, serve } from '../../../support/served-report.js';
-import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../../router/report/report-rig.js';
+} from '../../../../features/multicast/status.ts';
+import type { PortSecurityReport } from '../../../../lib/api/status-report.ts';
+import { parseMac } from '../../../../lib/core/mac.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { MulticastStreamStats } from '../../../../lib/core/protocol-status.ts';
+import { stringifyReportJson } from '../../../../lib/core/report-json.ts';
+import { buildDashboardOverview } from '../../../../lib/health/build-overview.ts';
+import { buildReport } from '../../../../router/report/build-report.ts';
+import { statusViewRenderers } from '../../../../router/report/status-views.ts';
+import { scrapeReport } from '../../../support/metrics.ts';
+import { type ServedReport, serve } from '../../../support/served-report.ts';
+import { HOST1_PEER, HOST2_PEER, sampleReportInput } from '../../router/report/report-rig.ts';
 
 const [camera, viewer] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parseMac) as [
   ReturnType<typeof parseMac>,

@@ -9,10 +9,10 @@ import {
   encodeMulticastSubscriptions,
   GroupSubscriptionTable,
   type MulticastSubscription,
-} from '../../../../features/multicast/group-subscriptions.js';
-import { type MulticastGroup, readMulticastGroup } from '../../../../lib/core/multicast-group.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { RecordSubscriber } from '../../../../mesh/records/signed-record.js';
+} from '../../../../features/multicast/group-subscriptions.ts';
+import { type MulticastGroup, readMulticastGroup } from '../../../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { RecordSubscriber } from '../../../../mesh/records/signed-record.ts';
 
 const B = 2 as PeerName;
 const G = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);

@@ -7,14 +7,14 @@ import { test } from 'node:test';
 import {
   LocalMulticastListenerTable,
   MAX_MULTICAST_GROUPS,
-} from '../../../../features/multicast/local-listeners.js';
-import type { Mac } from '../../../../lib/core/mac.js';
+} from '../../../../features/multicast/local-listeners.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
 import {
   formatMulticastGroup,
   type MulticastGroup,
   type MulticastMembershipQuery,
   readMulticastGroup,
-} from '../../../../lib/core/multicast-group.js';
+} from '../../../../lib/core/multicast-group.ts';
 
 const A = 0xa as Mac;
 const B = 0xb as Mac;

@@ -1,15 +1,15 @@
 /** Tests when and how often a host publishes its multicast subscriptions. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.js';
-import { MulticastTable } from '../../../../features/multicast/multicast-table.js';
-import type { Mac } from '../../../../lib/core/mac.js';
+import { decodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.ts';
+import { MulticastTable } from '../../../../features/multicast/multicast-table.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
 import {
   formatMulticastGroup,
   type MulticastGroup,
   readMulticastGroup,
-} from '../../../../lib/core/multicast-group.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+} from '../../../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 
 const LOCAL = 1 as PeerName;
 const OTHER = 2 as PeerName;

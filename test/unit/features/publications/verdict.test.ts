@@ -1,15 +1,15 @@
 /** Tests what the observations of a publication's test mean, and when a test is repeated. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Publication, parseEnds } from '../../../../features/publications/publication.js';
-import { TestScheduler } from '../../../../features/publications/test-scheduler.js';
+import { type Publication, parseEnds } from '../../../../features/publications/publication.ts';
+import { TestScheduler } from '../../../../features/publications/test-scheduler.ts';
 import {
   type Finding,
   type InsideObservations,
   judgeInside,
   judgeOutside,
   verdictOf,
-} from '../../../../features/publications/verdict.js';
+} from '../../../../features/publications/verdict.ts';
 
 const TCP = { protocol: 'tcp', first: 25, last: 25 } as const;
 const UDP = { ...TCP, protocol: 'udp' } as const;

@@ -5,14 +5,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.js';
-import type { HostDeps } from '../../../../host/linux/host-deps.js';
-import type { DiscoveredNetns, NetnsHandle } from '../../../../host/linux/netns-manager.js';
-import { RequestError, SysError } from '../../../../lib/core/errors.js';
-import { targetNetnsExists } from '../../../../workloads/registry/workload-interface-manager.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { link } from '../linux/links.js';
+import { AttachedWorkloadScanner } from '../../../../host/bridge/attached-workload-scanner.ts';
+import type { HostDeps } from '../../../../host/linux/host-deps.ts';
+import type { DiscoveredNetns, NetnsHandle } from '../../../../host/linux/netns-manager.ts';
+import { RequestError, SysError } from '../../../../lib/core/errors.ts';
+import { targetNetnsExists } from '../../../../workloads/registry/workload-interface-manager.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { link } from '../linux/links.ts';
 
 const EMFILE = new SysError('open', 24, 'EMFILE');
 

@@ -4,10 +4,10 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { BridgeNetfilter } from '../../../../host/bridge/bridge-netfilter.js';
-import { createSysctlFiles } from '../../../../host/linux/sysctl-files.js';
-import { testEnv } from '../../../support/env.js';
-import { withFakeNftables } from '../../../support/fakes/nftables.js';
+import { BridgeNetfilter } from '../../../../host/bridge/bridge-netfilter.ts';
+import { createSysctlFiles } from '../../../../host/linux/sysctl-files.ts';
+import { testEnv } from '../../../support/env.ts';
+import { withFakeNftables } from '../../../support/fakes/nftables.ts';
 
 test("a failed read does not turn off the filtering of other programs' bridges", (t) => {
   const proc = mkdtempSync(join(tmpdir(), 'weave-proc-'));

@@ -6,13 +6,13 @@ import {
   type HostInterfaceSnapshot,
   planBridgeMacChange,
   planBridgeSetup,
-} from '../../../../host/bridge/bridge-plan.js';
+} from '../../../../host/bridge/bridge-plan.ts';
 import {
   planNeighbourTableLimitIncrease,
   planNeighbourTableLimitRestore,
-} from '../../../../host/bridge/sysctls.js';
-import type { LinkState } from '../../../../host/linux/link-state.js';
-import { link } from '../linux/links.js';
+} from '../../../../host/bridge/sysctls.ts';
+import type { LinkState } from '../../../../host/linux/link-state.ts';
+import { link } from '../linux/links.ts';
 
 const PEER_MAC = '82:00:00:00:00:01';
 

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.js';
-import type { HostNetworkContext } from '../../../../host/linux/host-deps.js';
-import type { LinkState } from '../../../../host/linux/link-state.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { memoryHostStore } from '../../../support/fakes/host-store.js';
+import { ExternalPortRestorer } from '../../../../host/bridge/external-port-restorer.ts';
+import type { HostNetworkContext } from '../../../../host/linux/host-deps.ts';
+import type { LinkState } from '../../../../host/linux/link-state.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { memoryHostStore } from '../../../support/fakes/host-store.ts';
 
 const link = (name: string, index: number, master: string | null = null) =>
   fake<LinkState>({

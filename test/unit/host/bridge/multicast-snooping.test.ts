@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MulticastSnooping } from '../../../../host/bridge/multicast-snooping.js';
-import { link } from '../linux/links.js';
+import { MulticastSnooping } from '../../../../host/bridge/multicast-snooping.ts';
+import { link } from '../linux/links.ts';
 
 const bridge = (multicastSnooping: boolean) => ({ name: 'weave', multicastSnooping });
 const ON = [{ setBridge: 'weave', snoopsMulticast: true }];

@@ -1,8 +1,8 @@
 /** Tests restoring the aliases of workload ports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PortAliasRestorer } from '../../../../host/bridge/port-alias-restorer.js';
-import { link } from '../linux/links.js';
+import { PortAliasRestorer } from '../../../../host/bridge/port-alias-restorer.ts';
+import { link } from '../linux/links.ts';
 
 test("a port's first alias is restored after it is overwritten or cleared", () => {
   const restorer = new PortAliasRestorer();

@@ -1,12 +1,12 @@
 /** Tests that the problems of the drop log and of conntrack end with their causes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ConntrackFlusher } from '../../../../host/filter/conntrack-flusher.js';
-import { DroppedPacketReader } from '../../../../host/filter/dropped-packet-reader.js';
-import { type Ip, parseIp } from '../../../../lib/core/ip.js';
-import { Conntrack } from '../../../../lib/sys/netlink/conntrack.js';
-import { testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { ConntrackFlusher } from '../../../../host/filter/conntrack-flusher.ts';
+import { DroppedPacketReader } from '../../../../host/filter/dropped-packet-reader.ts';
+import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
+import { Conntrack } from '../../../../lib/sys/netlink/conntrack.ts';
+import { testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 test('the warning about the drop log ends when enforcement ends', () => {
   const env = testEnv();

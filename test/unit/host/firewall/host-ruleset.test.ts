@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
-import { listLanBridges } from '../../../../host/firewall/link-roles.js';
-import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.js';
+import { buildHostTable } from '../../../../host/firewall/host-ruleset.ts';
+import { listLanBridges } from '../../../../host/firewall/link-roles.ts';
+import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
 import {
   type HostRulesetInput,
   NO_ROUTED_LAN_SUBNETS,
-} from '../../../../host/firewall/ruleset-input.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { BRIDGE_MAC as bridgeMac, hostRulesetInput } from '../../../support/host-ruleset-input.js';
-import { requireTool } from '../../../support/requirements.js';
+} from '../../../../host/firewall/ruleset-input.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { BRIDGE_MAC as bridgeMac, hostRulesetInput } from '../../../support/host-ruleset-input.ts';
+import { requireTool } from '../../../support/requirements.ts';
 
 const exposure = (cidr: string, masquerade: boolean) => ({
   cidr: parseCidr(cidr),

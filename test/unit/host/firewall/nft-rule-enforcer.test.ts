@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import {
   type NftEnforcerAction,
   NftRuleEnforcer,
-} from '../../../../host/firewall/nft-rule-enforcer.js';
+} from '../../../../host/firewall/nft-rule-enforcer.ts';
 
 interface Fixture {
   readonly enforcer: NftRuleEnforcer<number>;

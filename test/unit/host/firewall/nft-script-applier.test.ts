@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.js';
+import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.ts';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   renderPortSecurityRuleset,
-} from '../../../../host/firewall/port-security-rules.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { requireTool } from '../../../support/requirements.js';
+} from '../../../../host/firewall/port-security-rules.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { requireTool } from '../../../support/requirements.ts';
 
 /** Returns an applier whose fake kernel refuses the lines that contain `word`. */
 function refusing(word: string) {

@@ -3,13 +3,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { PolicyService } from '../../../../features/kubernetes/network-policy/policy-service.js';
-import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
-import { fake, testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { withFakeNftables } from '../../../support/fakes/nftables.js';
-import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.js';
-import { problemLines } from '../../../support/problems.js';
+import { PolicyService } from '../../../../features/kubernetes/network-policy/policy-service.ts';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { withFakeNftables } from '../../../support/fakes/nftables.ts';
+import { MESH_WITHOUT_PEERS } from '../../../support/policies/model/clusters.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 test('a node stays ready when a read of its policy rules fails, and the next read clears the warning', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });

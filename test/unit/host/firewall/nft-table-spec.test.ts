@@ -6,8 +6,8 @@ import {
   type NftTableSpec,
   renderTableDiffScript,
   renderTablesScript,
-} from '../../../../host/firewall/nft-table-spec.js';
-import { requireTool } from '../../../support/requirements.js';
+} from '../../../../host/firewall/nft-table-spec.ts';
+import { requireTool } from '../../../support/requirements.ts';
 
 const hook = 'type filter hook input priority 0;';
 const table = (content: Partial<NftTableSpec>): NftTableSpec => ({

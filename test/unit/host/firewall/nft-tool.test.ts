@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
-import { buildMulticastSourceFilter } from '../../../../host/firewall/multicast-source-filter.js';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
-import { nftTool } from '../../../../host/linux/nft-tool.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { requireNetns, requireTool } from '../../../support/requirements.js';
-import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.js';
-import { waitFor } from '../../../support/wait.js';
-import { addNetns, addVethPair } from '../../lib/sys/netns-lab.js';
+import { buildMulticastSourceFilter } from '../../../../host/firewall/multicast-source-filter.ts';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
+import { nftTool } from '../../../../host/linux/nft-tool.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { requireNetns, requireTool } from '../../../support/requirements.ts';
+import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.ts';
+import { waitFor } from '../../../support/wait.ts';
+import { addNetns, addVethPair } from '../../lib/sys/netns-lab.ts';
 
 const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

@@ -5,23 +5,23 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
-import { PortSecurity } from '../../../../host/firewall/port-security.js';
-import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/port-security-rules.js';
-import { createHostDeps } from '../../../../host/linux/host-deps.js';
-import { type NftTool, nftTool } from '../../../../host/linux/nft-tool.js';
-import type { HostConfig } from '../../../../host/options.js';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.js';
-import { SysError, WeaveError } from '../../../../lib/core/errors.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { formatMac, parseMac } from '../../../../lib/core/mac.js';
-import { createContainerEngines } from '../../../../workloads/registry/container-inspector.js';
-import { newHealth, testEnv } from '../../../support/env.js';
-import { hostNetworkContext } from '../../../support/fakes/host-store.js';
-import { Lab } from '../../../support/lab/lab.js';
-import { problemLines } from '../../../support/problems.js';
-import { requireNetns } from '../../../support/requirements.js';
-import { waitFor } from '../../../support/wait.js';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.ts';
+import { PortSecurity } from '../../../../host/firewall/port-security.ts';
+import { EMPTY_BRIDGE_SNAPSHOT } from '../../../../host/firewall/port-security-rules.ts';
+import { createHostDeps } from '../../../../host/linux/host-deps.ts';
+import { type NftTool, nftTool } from '../../../../host/linux/nft-tool.ts';
+import type { HostConfig } from '../../../../host/options.ts';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.ts';
+import { SysError, WeaveError } from '../../../../lib/core/errors.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { formatMac, parseMac } from '../../../../lib/core/mac.ts';
+import { createContainerEngines } from '../../../../workloads/registry/container-inspector.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
+import { hostNetworkContext } from '../../../support/fakes/host-store.ts';
+import { Lab } from '../../../support/lab/lab.ts';
+import { problemLines } from '../../../support/problems.ts';
+import { requireNetns } from '../../../support/requirements.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const pod = (number: number) => ({
   name: `vethwepl${number}`,

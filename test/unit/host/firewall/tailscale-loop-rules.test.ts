@@ -2,16 +2,16 @@
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { test } from 'node:test';
-import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
-import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.js';
-import { NO_ROUTED_LAN_SUBNETS } from '../../../../host/firewall/ruleset-input.js';
-import { runInsideNetns } from '../../../../host/linux/netns-manager.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { openMarkedUdpSocket } from '../../../../lib/sys/socket-options.js';
-import { hostRulesetInput } from '../../../support/host-ruleset-input.js';
-import { requireNetns, requireTool } from '../../../support/requirements.js';
-import { runSync } from '../../../support/shell.js';
-import { addNetns, addVethPair } from '../../lib/sys/netns-lab.js';
+import { buildHostTable } from '../../../../host/firewall/host-ruleset.ts';
+import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
+import { NO_ROUTED_LAN_SUBNETS } from '../../../../host/firewall/ruleset-input.ts';
+import { runInsideNetns } from '../../../../host/linux/netns-manager.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { openMarkedUdpSocket } from '../../../../lib/sys/socket-options.ts';
+import { hostRulesetInput } from '../../../support/host-ruleset-input.ts';
+import { requireNetns, requireTool } from '../../../support/requirements.ts';
+import { runSync } from '../../../support/shell.ts';
+import { addNetns, addVethPair } from '../../lib/sys/netns-lab.ts';
 
 const TAILSCALE = 0x8_0000;
 

@@ -11,8 +11,8 @@ import {
   renderAcceptRulesScript,
   selectThirdPartyFilterChains,
   type ThirdPartyNftChain,
-} from '../../../../host/firewall/third-party-chain-rules.js';
-import type { NftChainInfo } from '../../../../lib/core/nftables-types.js';
+} from '../../../../host/firewall/third-party-chain-rules.ts';
+import type { NftChainInfo } from '../../../../lib/core/nftables-types.ts';
 
 const MAC = '82:00:00:00:00:01';
 const FAMILIES = { inet: 1, ip: 2, bridge: 7, ip6: 10 };

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ALL_TABLES } from '../../../../host/firewall/layout.js';
-import { findUnknownTables } from '../../../../host/firewall/unknown-tables.js';
-import { NFT_FAMILIES } from '../../../../lib/sys/netlink/nftables-attributes.js';
+import { ALL_TABLES } from '../../../../host/firewall/layout.ts';
+import { findUnknownTables } from '../../../../host/firewall/unknown-tables.ts';
+import { NFT_FAMILIES } from '../../../../lib/sys/netlink/nftables-attributes.ts';
 
 const hook = { number: 0, type: 'filter', dropsByDefault: false };
 const chainIn = (family: keyof typeof NFT_FAMILIES, table: string) => ({

@@ -1,8 +1,8 @@
 /** Interfaces are deleted in batches, and a failure affects only its own batch. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BatchedLinkRemover } from '../../../../host/linux/batched-link-remover.js';
-import { Errno, sysError } from '../../../../lib/sys/libc.js';
+import { BatchedLinkRemover } from '../../../../host/linux/batched-link-remover.ts';
+import { Errno, sysError } from '../../../../lib/sys/libc.ts';
 
 class FakeKernel {
   /** The link group of each existing interface, keyed by interface index. */

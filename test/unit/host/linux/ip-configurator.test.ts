@@ -1,15 +1,15 @@
 /** Tests changing interfaces, addresses and routes against the real kernel. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { createIpConfigurator } from '../../../../host/linux/ip-configurator.js';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
+import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import {
   describePolicyRouting,
   removePolicyRouting,
-} from '../../../../host/linux/policy-routing.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { requireNetns } from '../../../support/requirements.js';
-import { addNetns, sysctl } from '../../lib/sys/netns-lab.js';
+} from '../../../../host/linux/policy-routing.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { requireNetns } from '../../../support/requirements.ts';
+import { addNetns, sysctl } from '../../lib/sys/netns-lab.ts';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

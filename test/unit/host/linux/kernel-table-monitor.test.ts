@@ -6,8 +6,8 @@ import {
   KernelTableMonitor,
   type KernelTableUsage,
   parseNeighbourOverflows,
-} from '../../../../host/linux/kernel-table-monitor.js';
-import { formatProblem } from '../../../../lib/core/problem.js';
+} from '../../../../host/linux/kernel-table-monitor.ts';
+import { formatProblem } from '../../../../lib/core/problem.ts';
 
 const EMPTY: KernelTableUsage = {
   neighbourOverflows: 7,

@@ -1,5 +1,5 @@
 /** Builds fake network interfaces for tests. */
-import type { LinkState } from '../../../../host/linux/link-state.js';
+import type { LinkState } from '../../../../host/linux/link-state.ts';
 
 const PLAIN: LinkState = {
   index: 2,

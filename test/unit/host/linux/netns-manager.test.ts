@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createNetnsManager } from '../../../../host/linux/netns-manager.js';
+import { createNetnsManager } from '../../../../host/linux/netns-manager.ts';
 
 const [NODE, OWN, OTHER] = ['a', 'b', 'c'].map((digit) => digit.repeat(64));
 

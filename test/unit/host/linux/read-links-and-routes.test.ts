@@ -5,12 +5,12 @@ import {
   readLinks,
   readRoutes,
   setFixedBridgeMtu,
-} from '../../../../host/linux/ip-configurator.js';
-import type { LinkState } from '../../../../host/linux/link-state.js';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { requireNetns } from '../../../support/requirements.js';
-import { addNetns } from '../../lib/sys/netns-lab.js';
+} from '../../../../host/linux/ip-configurator.ts';
+import type { LinkState } from '../../../../host/linux/link-state.ts';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { requireNetns } from '../../../support/requirements.ts';
+import { addNetns } from '../../lib/sys/netns-lab.ts';
 
 const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 

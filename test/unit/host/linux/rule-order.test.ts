@@ -1,24 +1,24 @@
 /** Tests the routing rules beside those of Tailscale and wg-quick, against the real kernel. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { createIpConfigurator } from '../../../../host/linux/ip-configurator.js';
-import { monitorOf, type NetnsHandle, withNetlink } from '../../../../host/linux/netns-manager.js';
-import { isFollowedRoute } from '../../../../host/linux/other-tunnels.js';
+import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts';
+import { monitorOf, type NetnsHandle, withNetlink } from '../../../../host/linux/netns-manager.ts';
+import { isFollowedRoute } from '../../../../host/linux/other-tunnels.ts';
 import {
   moveEarlyRules,
   removePolicyRouting,
   syncContainerRoutes,
-} from '../../../../host/linux/policy-routing.js';
-import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { Netlink } from '../../../../lib/sys/netlink/netlink.js';
-import { requireNetns } from '../../../support/requirements.js';
+} from '../../../../host/linux/policy-routing.ts';
+import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Netlink } from '../../../../lib/sys/netlink/netlink.ts';
+import { requireNetns } from '../../../support/requirements.ts';
 import {
   listTailscaleCommands,
   listTunnelCommands,
   listWgQuickCommands,
   WG_QUICK_DOWN,
-} from '../../../support/vpn-rules.js';
-import { addNetns, addVethPair, sysctl } from '../../lib/sys/netns-lab.js';
+} from '../../../support/vpn-rules.ts';
+import { addNetns, addVethPair, sysctl } from '../../lib/sys/netns-lab.ts';
 
 const ADDRESSES = ['10.32.0.1/12', 'fd00:2::1/64'].map(parseCidr);
 

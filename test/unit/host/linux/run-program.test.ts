@@ -1,8 +1,8 @@
 /** Tests running external commands, including ones that are missing. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
-import { runProgram } from '../../../../host/linux/run-program.js';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
+import { runProgram } from '../../../../host/linux/run-program.ts';
 
 const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
 const of = (program: string, args: string[], input = '') =>

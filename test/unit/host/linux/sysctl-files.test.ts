@@ -4,9 +4,9 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createSysctlFiles } from '../../../../host/linux/sysctl-files.js';
-import { testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { createSysctlFiles } from '../../../../host/linux/sysctl-files.ts';
+import { testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 test('a sysctl that cannot be set is reported until a retry succeeds', (t) => {
   const proc = mkdtempSync(join(tmpdir(), 'weave-proc-'));

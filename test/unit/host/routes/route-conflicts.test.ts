@@ -6,8 +6,8 @@ import {
   describeOverlappingRoutes,
   findConflictWithSupernetRoute,
   findSubnetConflict,
-} from '../../../../host/routes/route-conflicts.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
+} from '../../../../host/routes/route-conflicts.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 
 /** Parses routes written as "destination interface [gateway]". */
 const routes = (...lines: readonly string[]) =>

@@ -1,9 +1,9 @@
 /** Tests which peer is asked for free address space, and when the request is retried. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { FreeSpaceRequestTracker } from '../../../../ipam/allocation/free-space-request-tracker.js';
-import type { AddressRange } from '../../../../ipam/space/address-range.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { FreeSpaceRequestTracker } from '../../../../ipam/allocation/free-space-request-tracker.ts';
+import type { AddressRange } from '../../../../ipam/space/address-range.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 
 const RANGE: AddressRange = { start: 0x0a200000, end: 0x0a300000 };
 const ONE = 1 as PeerName;

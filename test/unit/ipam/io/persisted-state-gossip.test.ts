@@ -1,9 +1,9 @@
 /** Tests that IPAM gossip never contains a change that is not on disk yet. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PersistedStateGossipChannel } from '../../../../ipam/io/persisted-state-gossip.js';
-import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.js';
+import { PersistedStateGossipChannel } from '../../../../ipam/io/persisted-state-gossip.ts';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.ts';
 
 const decoded = (data: GossipData | null | undefined): string[] =>
   [...(data?.encode() ?? [])].map((payload) => decodeUtf8(payload));

@@ -3,7 +3,7 @@
  * them pending.
  */
 
-import type { IpamStateMachine } from '../../../../ipam/allocator.js';
+import type { IpamStateMachine } from '../../../../ipam/allocator.ts';
 import type {
   AllocateAddressRequest,
   ClaimAddressRequest,
@@ -13,11 +13,11 @@ import type {
   OwnedAddresses,
   SnapshotRestoreOutcome,
   UnmanagedAddressStatus,
-} from '../../../../ipam/allocator-types.js';
-import { RequestError } from '../../../../lib/core/errors.js';
-import type { Ipv4, NumericIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { GossipData } from '../../../../mesh/gossip-channel.js';
+} from '../../../../ipam/allocator-types.ts';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import type { Ipv4, NumericIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { GossipData } from '../../../../mesh/gossip-channel.ts';
 
 /** Gossip data that encodes the allocator's state at the time it is sent. */
 class State implements GossipData {

@@ -9,7 +9,7 @@ import {
   detectStall,
   readClocks,
   type StallDetectionResult,
-} from '../../../../ipam/io/stall-detection.js';
+} from '../../../../ipam/io/stall-detection.ts';
 
 const START = { monotonicMs: 1_000, sinceBootMs: 500_000, wallMs: 1.7e12 };
 

@@ -6,13 +6,13 @@ import {
   decodeLegacyPeerAddresses,
   decodePeerName,
   legacyStateToSnapshot,
-} from '../../../../ipam/legacy/persisted-state.js';
-import { decodeRing } from '../../../../ipam/peers/message-codec.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { formatIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { type RingVector, ringFromVector } from '../ring/ring-vectors.js';
+} from '../../../../ipam/legacy/persisted-state.ts';
+import { decodeRing } from '../../../../ipam/peers/message-codec.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { formatIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { type RingVector, ringFromVector } from '../ring/ring-vectors.ts';
 
 interface PersistedCase {
   readonly name: string;

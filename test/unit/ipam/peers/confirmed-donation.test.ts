@@ -3,14 +3,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { AllocationState } from '../../../../ipam/allocation/allocation-state.js';
-import { LocalRanges } from '../../../../ipam/peers/local-ranges.js';
-import type { RangeHandshakeMessage } from '../../../../ipam/peers/message-codec.js';
-import { ClaimTable } from '../../../../ipam/peers/range-claim-table.js';
-import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.js';
-import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
+import { AllocationState } from '../../../../ipam/allocation/allocation-state.ts';
+import { LocalRanges } from '../../../../ipam/peers/local-ranges.ts';
+import type { RangeHandshakeMessage } from '../../../../ipam/peers/message-codec.ts';
+import { ClaimTable } from '../../../../ipam/peers/range-claim-table.ts';
+import { RangeHandshakeManager } from '../../../../ipam/peers/range-handshake.ts';
+import { DEFAULT_IPAM_TUNING } from '../../../../ipam/tuning.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 const SELF = 1 as PeerName;
 const DONOR = 2 as PeerName;

@@ -7,11 +7,11 @@ import {
   encodeIpamUnicast,
   MAX_IPAM_HANDSHAKE_LIST_LENGTH,
   type RangeHandshakeMessage,
-} from '../../../../ipam/peers/message-codec.js';
-import type { AddressRange } from '../../../../ipam/space/address-range.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { IpamRig } from '../../../sim/world/ipam-rig.js';
+} from '../../../../ipam/peers/message-codec.ts';
+import type { AddressRange } from '../../../../ipam/space/address-range.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { IpamRig } from '../../../sim/world/ipam-rig.ts';
 
 /** Returns an encoded handshake from a peer that claims to use the given ranges. */
 function claim(rig: IpamRig, uses: readonly AddressRange[]): Uint8Array {

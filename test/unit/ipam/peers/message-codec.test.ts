@@ -11,18 +11,18 @@ import {
   encodeIpamUnicast,
   type IpamGossipState,
   type IpamUnicastMessage,
-} from '../../../../ipam/peers/message-codec.js';
-import { MAX_PAXOS_VOTERS } from '../../../../ipam/ring/paxos.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { GobDecoder, gob } from '../../../../lib/core/gob/index.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { rangeFromVector } from '../ring/ring-vectors.js';
+} from '../../../../ipam/peers/message-codec.ts';
+import { MAX_PAXOS_VOTERS } from '../../../../ipam/ring/paxos.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { GobDecoder, gob } from '../../../../lib/core/gob/index.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { rangeFromVector } from '../ring/ring-vectors.ts';
 import {
   type GossipStateVector,
   gossipStateFromVector,
   gossipStateToVector,
-} from '../state-text.js';
+} from '../state-text.ts';
 
 interface UnicastText {
   readonly type: string;

@@ -5,10 +5,10 @@ import {
   encodeIpamUnicast,
   HANDSHAKE_SIGNATURE_OFFSETS,
   type RangeHandshakeMessage,
-} from '../../../../ipam/peers/message-codec.js';
-import { IpamSignatures } from '../../../../ipam/peers/message-signatures.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { HostKeys } from '../../../sim/world/host-keys.js';
+} from '../../../../ipam/peers/message-codec.ts';
+import { IpamSignatures } from '../../../../ipam/peers/message-signatures.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { HostKeys } from '../../../sim/world/host-keys.ts';
 
 const HOST = 1 as PeerName;
 const OTHER = 2 as PeerName;

@@ -1,8 +1,8 @@
 /** Tests which ring is kept when networks with different rings merge. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { chooseIpamRingToKeep } from '../../../../ipam/ring/choose-ring.js';
-import { fc } from '../../../support/fast-check.js';
+import { chooseIpamRingToKeep } from '../../../../ipam/ring/choose-ring.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const NONE: ReadonlySet<bigint> = new Set();
 

@@ -5,9 +5,9 @@ import {
   PaxosNode,
   type PaxosNodeEntry,
   type PaxosProposalId,
-} from '../../../../ipam/ring/paxos.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../ipam/ring/paxos.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface ProposalText {
   readonly name: string;

@@ -1,16 +1,16 @@
 /** Tests ring merging against vectors recorded from Weave Net 2. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ring } from '../../../../ipam/ring/ring.js';
+import { Ring } from '../../../../ipam/ring/ring.ts';
 import {
   breakTieByFreeAddressCount,
   checkRingsMergeable,
   mergeRings,
-} from '../../../../ipam/ring/ring-merge.js';
-import { rangeContains } from '../../../../ipam/space/address-range.js';
-import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { formatRingEntries, type RingVector, ringFromVector } from './ring-vectors.js';
+} from '../../../../ipam/ring/ring-merge.ts';
+import { rangeContains } from '../../../../ipam/space/address-range.ts';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { formatRingEntries, type RingVector, ringFromVector } from './ring-vectors.ts';
 
 interface MergeCase {
   readonly name: string;

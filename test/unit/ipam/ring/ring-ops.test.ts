@@ -4,18 +4,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { PEER_LEAVE_VERSION_INCREMENT, Ring } from '../../../../ipam/ring/ring.js';
-import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { PEER_LEAVE_VERSION_INCREMENT, Ring } from '../../../../ipam/ring/ring.ts';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 import {
   formatRingEntries,
   type RangeVector,
   type RingVector,
   rangeFromVector,
   ringFromVector,
-} from './ring-vectors.js';
+} from './ring-vectors.ts';
 
 interface RingOps {
   division: { start: string; end: string; peers: string[]; ring: RingVector }[];

@@ -1,20 +1,20 @@
 /** Property tests for the ring and for range sets, using random event histories. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RingState } from '../../../../ipam/allocator-types.js';
-import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.js';
+import type { RingState } from '../../../../ipam/allocator-types.ts';
+import { Ring, TAKEOVER_VERSION_INCREMENT } from '../../../../ipam/ring/ring.ts';
 import {
   checkRingsMergeable,
   mergeRings,
   resolveRingConflictBetweenV3Peers,
-} from '../../../../ipam/ring/ring-merge.js';
-import type { AddressRange } from '../../../../ipam/space/address-range.js';
-import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
-import { RangeSet } from '../../../../ipam/space/range-set.js';
-import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { fc } from '../../../support/fast-check.js';
-import { formatRingEntries } from './ring-vectors.js';
+} from '../../../../ipam/ring/ring-merge.ts';
+import type { AddressRange } from '../../../../ipam/space/address-range.ts';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.ts';
+import { RangeSet } from '../../../../ipam/space/range-set.ts';
+import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { formatRingEntries } from './ring-vectors.ts';
 
 const RANGE: AddressRange = { start: 64, end: 128 };
 const PEERS = [1, 2, 3] as PeerName[];

@@ -1,9 +1,9 @@
 /** Converts addresses, ranges and rings from the format of the test vectors. */
 
-import type { RingState } from '../../../../ipam/allocator-types.js';
-import type { AddressRange } from '../../../../ipam/space/address-range.js';
-import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
+import type { RingState } from '../../../../ipam/allocator-types.ts';
+import type { AddressRange } from '../../../../ipam/space/address-range.ts';
+import { parseIpv4 } from '../../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
 
 export type RangeVector = readonly [start: string, end: string];
 

@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
-import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.js';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.ts';
+import type { Ipv4 } from '../../../../lib/core/numeric-ipv4.ts';
 
 test('the most recently freed address is the last one to be allocated again', () => {
   const space = new LocalAddressSpace(2);

@@ -13,11 +13,11 @@ import {
   parseSubnet,
   rangeContains,
   rangesOverlap,
-} from '../../../../ipam/space/address-range.js';
-import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.js';
-import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.js';
+} from '../../../../ipam/space/address-range.ts';
+import { LocalAddressSpace } from '../../../../ipam/space/local-address-space.ts';
+import { type Ipv4, parseIpv4, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { type RangeVector, rangeFromVector } from '../ring/ring-vectors.ts';
 
 interface AddressVectors {
   parse_cidr: {

@@ -5,7 +5,7 @@ import {
   buildConflist,
   findConflistProblems,
   updateConflist,
-} from '../../../../lib/api/cni-conflist-update.js';
+} from '../../../../lib/api/cni-conflist-update.ts';
 
 const SETTINGS = { hairpin: true };
 const WEAVE = { name: 'weave', type: 'weave-net', hairpinMode: true };

@@ -8,12 +8,12 @@ import { createServer, type RequestListener } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { ApiPath, fillPathPlaceholders } from '../../../../lib/api/http-paths.js';
-import { createHttpTransport } from '../../../../lib/api/io/http-transport.js';
-import { RouterClient } from '../../../../lib/api/router-client.js';
-import { API_CONNECT_TIMEOUT_MS } from '../../../../lib/api/transport.js';
-import { WorkloadEndpoints } from '../../../../lib/api/workload-endpoints.js';
-import { requireRealRoot, requireTool } from '../../../support/requirements.js';
+import { ApiPath, fillPathPlaceholders } from '../../../../lib/api/http-paths.ts';
+import { createHttpTransport } from '../../../../lib/api/io/http-transport.ts';
+import { RouterClient } from '../../../../lib/api/router-client.ts';
+import { API_CONNECT_TIMEOUT_MS } from '../../../../lib/api/transport.ts';
+import { WorkloadEndpoints } from '../../../../lib/api/workload-endpoints.ts';
+import { requireRealRoot, requireTool } from '../../../support/requirements.ts';
 
 const unix = (path: string) => ({ kind: 'unix', path }) as const;
 

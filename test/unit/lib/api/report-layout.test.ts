@@ -1,12 +1,12 @@
 /** Tests the conversion between the report and the document of `GET /report`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { stringifyReportJson } from '../../../../lib/core/report-json.js';
-import { buildReport } from '../../../../router/report/build-report.js';
-import { type ServedReport, serve } from '../../../support/served-report.js';
-import { loadVectors } from '../../../support/vectors.js';
-import { sampleReportInput } from '../../router/report/report-rig.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { stringifyReportJson } from '../../../../lib/core/report-json.ts';
+import { buildReport } from '../../../../router/report/build-report.ts';
+import { type ServedReport, serve } from '../../../support/served-report.ts';
+import { loadVectors } from '../../../support/vectors.ts';
+import { sampleReportInput } from '../../router/report/report-rig.ts';
 
 const { cases } = loadVectors<{ cases: { title: string; report: string }[] }>('status-pages.json');
 

@@ -5,7 +5,7 @@ import {
   formatApiAddress,
   listCandidateApiAddresses,
   parseApiAddress,
-} from '../../../../lib/api/router-address.js';
+} from '../../../../lib/api/router-address.ts';
 
 test("the router's API address comes from the socket option, the environment or the defaults", () => {
   const unix = (path: string) => ({ kind: 'unix', path });

@@ -5,8 +5,8 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { listSpooledRequests } from '../../../../lib/api/io/cni-spool.js';
-import { listStateFiles, removeStateFiles } from '../../../../lib/api/io/state-files.js';
+import { listSpooledRequests } from '../../../../lib/api/io/cni-spool.ts';
+import { listStateFiles, removeStateFiles } from '../../../../lib/api/io/state-files.ts';
 
 test('the list of state files includes their backups but not the lock file', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'stored-files-'));
@@ -34,7 +34,7 @@ test('removing the state files also deletes key copies left behind by an interru
 test('a CNI request that is only partly written is not queued', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-spool-'));
   t.after(() => rmSync(folder, { recursive: true }));
-  const module = new URL('../../../../lib/api/io/cni-spool.js', import.meta.url);
+  const module = new URL('../../../../lib/api/io/cni-spool.ts', import.meta.url);
   const source = `import('${module}').then((spool) => spool.spoolRequest('${folder}', 'key', 'x'.repeat(4096)))`;
   const { stderr } = spawnSync('sh', [
     '-c',

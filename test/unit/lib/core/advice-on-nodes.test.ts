@@ -2,15 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { afterEach, test } from 'node:test';
-import { setPodState } from '../../../../lib/core/pod-advice.js';
+import { setPodState } from '../../../../lib/core/pod-advice.ts';
 import {
   CONNECTION_ERRORS,
   type ConnectionError,
   explainConnectionError,
-} from '../../../../lib/health/connection-problems.js';
-import { listProblemKinds } from '../../../../scripts/reference/problems.js';
-import { projectRoot } from '../../../support/vectors.js';
-import { fixture } from '../../cli/fixture.js';
+} from '../../../../lib/health/connection-problems.ts';
+import { listProblemKinds } from '../../../../scripts/reference/problems.ts';
+import { projectRoot } from '../../../support/vectors.ts';
+import { fixture } from '../../cli/fixture.ts';
 
 afterEach(() => setPodState());
 

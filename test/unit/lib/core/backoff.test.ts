@@ -1,7 +1,7 @@
 /** Tests the delays of exponential backoff. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type BackoffPolicy, nextBackoffMs, withJitter } from '../../../../lib/core/backoff.js';
+import { type BackoffPolicy, nextBackoffMs, withJitter } from '../../../../lib/core/backoff.ts';
 
 function firstDelays(policy: BackoffPolicy): number[] {
   let delayMs = 0;

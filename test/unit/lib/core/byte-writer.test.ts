@@ -1,7 +1,7 @@
 /** Tests that ByteWriter grows its buffer correctly, and that large buffers are not retained. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteReader, ByteWriter, copyIfBackedByLargeBuffer } from '../../../../lib/core/bytes.js';
+import { ByteReader, ByteWriter, copyIfBackedByLargeBuffer } from '../../../../lib/core/bytes.ts';
 
 for (const initialBytes of [1, 2, 3, 5, 7, 256]) {
   test(`ByteWriter keeps all fields intact when its buffer grows from ${initialBytes} bytes`, () => {

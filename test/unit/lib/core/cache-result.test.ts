@@ -1,7 +1,7 @@
 /** Tests caching the result of an asynchronous function for a limited time. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { cacheResult } from '../../../../lib/core/promises.js';
+import { cacheResult } from '../../../../lib/core/promises.ts';
 
 test('a cached result is shared by all callers until it expires', async () => {
   let nowMs = 0;

@@ -5,10 +5,10 @@ import {
   deriveWorkloadVethName,
   isValidInterfaceName,
   MAX_INTERFACE_NAME_LENGTH,
-} from '../../../../host/linux/interface-names.js';
-import { formatUniqueSubnets, parseInterfaceCidr } from '../../../../lib/core/cidr-validation.js';
-import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
-import { fc } from '../../../support/fast-check.js';
+} from '../../../../host/linux/interface-names.ts';
+import { formatUniqueSubnets, parseInterfaceCidr } from '../../../../lib/core/cidr-validation.ts';
+import { formatCidr, parseCidr } from '../../../../lib/core/ip.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 test('parseInterfaceCidr returns a usable host address unchanged', () => {
   for (const text of [

@@ -1,8 +1,8 @@
 /** Tests how Compose's labels are read. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseComposeProject, parseComposeReplica } from '../../../../lib/core/compose-labels.js';
-import { isValidHostnameLabel } from '../../../../lib/core/domain-name.js';
+import { parseComposeProject, parseComposeReplica } from '../../../../lib/core/compose-labels.ts';
+import { isValidHostnameLabel } from '../../../../lib/core/domain-name.ts';
 
 const labels = (given: Record<string, string>): Record<string, string> =>
   Object.fromEntries(

@@ -4,24 +4,24 @@ import assert from 'node:assert/strict';
 import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import type { FamilyPlan } from '../../../../features/publications/family-plan.js';
-import { buildTargetChains } from '../../../../features/publications/target-rules.js';
-import { buildBridgeTable } from '../../../../host/firewall/bridge-rules.js';
-import { buildHostTable } from '../../../../host/firewall/host-ruleset.js';
-import { TABLES } from '../../../../host/firewall/layout.js';
-import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.js';
+import type { FamilyPlan } from '../../../../features/publications/family-plan.ts';
+import { buildTargetChains } from '../../../../features/publications/target-rules.ts';
+import { buildBridgeTable } from '../../../../host/firewall/bridge-rules.ts';
+import { buildHostTable } from '../../../../host/firewall/host-ruleset.ts';
+import { TABLES } from '../../../../host/firewall/layout.ts';
+import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
 import {
   EMPTY_BRIDGE_SNAPSHOT,
   renderPortSecurityRuleset,
-} from '../../../../host/firewall/port-security-rules.js';
-import { TABLES_WITH_LOSSES } from '../../../../host/linux/nft-tool.js';
-import { causesAt, DROP_CAUSES, type DropReasonAt } from '../../../../lib/core/drop-causes.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { listProblemKinds } from '../../../../scripts/reference/problems.js';
-import { fake } from '../../../support/context.js';
-import { hostRulesetInput } from '../../../support/host-ruleset-input.js';
-import { projectRoot } from '../../../support/vectors.js';
+} from '../../../../host/firewall/port-security-rules.ts';
+import { TABLES_WITH_LOSSES } from '../../../../host/linux/nft-tool.ts';
+import { causesAt, DROP_CAUSES, type DropReasonAt } from '../../../../lib/core/drop-causes.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { listProblemKinds } from '../../../../scripts/reference/problems.ts';
+import { fake } from '../../../support/context.ts';
+import { hostRulesetInput } from '../../../support/host-ruleset-input.ts';
+import { projectRoot } from '../../../support/vectors.ts';
 
 const SOURCES = globSync('{host,features,workloads,router,fastdp}/**/*.ts', { cwd: projectRoot })
   .sort()

@@ -3,11 +3,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
-import { Scheduler } from '../../../../lib/core/io/scheduler.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { defineWarning, type Problem } from '../../../../lib/core/problem.js';
-import { newHealth } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { Scheduler } from '../../../../lib/core/io/scheduler.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { defineWarning, type Problem } from '../../../../lib/core/problem.ts';
+import { newHealth } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 function boardWithLog() {
   const lines: string[] = [];

@@ -17,8 +17,8 @@ import {
   parseEndpoint,
   parseIp,
   parseIpOrNull,
-} from '../../../../lib/core/ip.js';
-import { fc } from '../../../support/fast-check.js';
+} from '../../../../lib/core/ip.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 test('parseIp normalises an address to its canonical form', () => {
   const cases: readonly (readonly [string, string])[] = [

@@ -1,9 +1,9 @@
 /** Tests deriving IPv6 addresses from IPv4 addresses, and the reverse mapping. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Cidr, formatCidr, networkOf, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { fc } from '../../../support/fast-check.js';
+import { type Cidr, formatCidr, networkOf, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range, Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00:1:2::/48'));
 const off = new Ipv4ToIpv6Mapping(null);

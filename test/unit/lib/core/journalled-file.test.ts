@@ -5,10 +5,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
-import { DurableFile } from '../../../../lib/core/io/durable-file.js';
-import { JournalledFile } from '../../../../lib/core/io/journalled-file.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { fc } from '../../../support/fast-check.js';
+import { DurableFile } from '../../../../lib/core/io/durable-file.ts';
+import { JournalledFile } from '../../../../lib/core/io/journalled-file.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const schema = z.object({ id: z.number(), names: z.array(z.string()), vms: z.array(z.string()) });
 const LARGE = { id: 1, names: Array.from({ length: 2000 }, (_, at) => `name-${at}`), vms: [] };

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Registry } from 'prom-client';
-import { type LogFields, silentLogger } from '../../../../lib/core/log.js';
-import { ReportMetrics } from '../../../../lib/core/metrics.js';
+import { type LogFields, silentLogger } from '../../../../lib/core/log.ts';
+import { ReportMetrics } from '../../../../lib/core/metrics.ts';
 
 type Report = { readonly frames: Record<string, number>; readonly mtu?: number };
 

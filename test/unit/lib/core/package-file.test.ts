@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, it } from 'node:test';
 import { pathToFileURL } from 'node:url';
-import { readPackageVersion } from '../../../../lib/core/io/package-file.js';
+import { readPackageVersion } from '../../../../lib/core/io/package-file.ts';
 
 describe('readPackageVersion', () => {
   it('the package version is read from the build next to the nearest package.json', (t) => {

@@ -1,15 +1,15 @@
 /** Tests parsing of the peer addresses that users enter. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseUnicastIpOrNull } from '../../../../lib/core/cidr-validation.js';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { formatEndpoint, parseIp } from '../../../../lib/core/ip.js';
+import { parseUnicastIpOrNull } from '../../../../lib/core/cidr-validation.ts';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { formatEndpoint, parseIp } from '../../../../lib/core/ip.ts';
 import {
   normalizeTargetAddress,
   parseTargetAddress,
   parseTargetPort,
-} from '../../../../lib/core/peer-target-address.js';
-import { fc } from '../../../support/fast-check.js';
+} from '../../../../lib/core/peer-target-address.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 test('peer addresses may be a host, host:port, host:service, or IPv6 with or without brackets', () => {
   const cases: readonly (readonly [string, string, string | null])[] = [

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { testEnv } from '../../../support/env.js';
+import { testEnv } from '../../../support/env.ts';
 
 test('a host check runs after changes, while it fails or is needed, and once a minute', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });

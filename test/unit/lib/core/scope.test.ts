@@ -1,8 +1,8 @@
 /** Tests that a scope stops every component, whenever it was added. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { Scope } from '../../../../lib/core/scope.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { Scope } from '../../../../lib/core/scope.ts';
 
 test('components that are added during or after the stop are stopped once', async () => {
   const scope = new Scope(silentLogger);

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { SerialQueue } from '../../../../lib/core/promises.js';
+import { SerialQueue } from '../../../../lib/core/promises.ts';
 
 describe('SerialQueue', () => {
   it('the serial queue runs tasks with the same key in order, and tasks with different keys concurrently', async () => {

@@ -1,7 +1,7 @@
 /** Tests periodic tasks that share a single timer. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { PeriodicTask } from '../../../../lib/core/io/periodic-task.js';
+import { PeriodicTask } from '../../../../lib/core/io/periodic-task.ts';
 
 function useFakeTimers({ mock }: TestContext): void {
   mock.timers.enable({ apis: ['setInterval'] });

@@ -1,11 +1,11 @@
 /** Tests the quoting of suggested commands against real shells. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { splitAtQuotedCommands } from '../../../../lib/api/split-at-commands.js';
-import { sh } from '../../../../lib/core/shell.js';
-import { escapeUnprintable } from '../../../../lib/core/untrusted-text.js';
-import { fc } from '../../../support/fast-check.js';
-import { runSync } from '../../../support/shell.js';
+import { splitAtQuotedCommands } from '../../../../lib/api/split-at-commands.ts';
+import { sh } from '../../../../lib/core/shell.ts';
+import { escapeUnprintable } from '../../../../lib/core/untrusted-text.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { runSync } from '../../../support/shell.ts';
 
 const ASCII = Array.from({ length: 128 }, (_, code) => String.fromCharCode(code));
 

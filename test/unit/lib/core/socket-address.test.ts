@@ -1,9 +1,9 @@
 /** Tests that the numeric form of a socket address agrees with its string form. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ipFromBytes, parseIp } from '../../../../lib/core/ip.js';
-import { SocketAddress } from '../../../../lib/core/socket-address.js';
-import { fc } from '../../../support/fast-check.js';
+import { ipFromBytes, parseIp } from '../../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../../lib/core/socket-address.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const bytes = fc
   .constantFrom(4, 16)

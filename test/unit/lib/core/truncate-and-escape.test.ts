@@ -1,7 +1,7 @@
 /** Tests truncation and escaping of untrusted strings. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { escapeUnprintable, truncateText } from '../../../../lib/core/untrusted-text.js';
+import { escapeUnprintable, truncateText } from '../../../../lib/core/untrusted-text.ts';
 
 test('clip() truncates a string to a prefix of its input', () => {
   assert.equal(truncateText('abc', 3), 'abc');

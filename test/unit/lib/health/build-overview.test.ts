@@ -5,20 +5,20 @@ import { test } from 'node:test';
 import {
   MAX_HEALTHY_LINKS_IN_OVERVIEW,
   OverviewLinkState,
-} from '../../../../lib/api/network-overview.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
+} from '../../../../lib/api/network-overview.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
 import {
   compareSeverities,
   defineFault,
   defineWarning,
   type Problem,
-} from '../../../../lib/core/problem.js';
-import { buildDashboardOverview } from '../../../../lib/health/build-overview.js';
-import type { HostHealth } from '../../../../lib/health/host-health.js';
-import { explainNotReady, summarizeHealth } from '../../../../lib/health/problem-list.js';
-import { nicknameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
-import { fake } from '../../../support/context.js';
-import { withProblems } from '../../../support/problems.js';
+} from '../../../../lib/core/problem.ts';
+import { buildDashboardOverview } from '../../../../lib/health/build-overview.ts';
+import type { HostHealth } from '../../../../lib/health/host-health.ts';
+import { explainNotReady, summarizeHealth } from '../../../../lib/health/problem-list.ts';
+import { nicknameOf, syntheticReport } from '../../../support/browser/synthetic-network.ts';
+import { fake } from '../../../support/context.ts';
+import { withProblems } from '../../../support/problems.ts';
 
 const WARNING = defineWarning('x', { meaning: '', advice: 'wait' });
 const FAULT = defineFault('y', { meaning: '', advice: 'wait' });

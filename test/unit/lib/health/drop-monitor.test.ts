@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { causesAt, DROP_CAUSES, type DropSite } from '../../../../lib/core/drop-causes.js';
-import { DropMonitor, removeExplainedDrops } from '../../../../lib/health/drop-monitor.js';
-import { HOST_UNREACHABLE } from '../../../../lib/health/problems.js';
+import { causesAt, DROP_CAUSES, type DropSite } from '../../../../lib/core/drop-causes.ts';
+import { DropMonitor, removeExplainedDrops } from '../../../../lib/health/drop-monitor.ts';
+import { HOST_UNREACHABLE } from '../../../../lib/health/problems.ts';
 
 const CAUSES = (Object.keys(DROP_CAUSES) as DropSite[]).flatMap((site) =>
   Object.entries(causesAt(site)).map(([reason, cause]) => ({ site, reason, cause })),

@@ -2,23 +2,23 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { OfferEventTracker } from '../../../../features/gateway/lan/offer-event-tracker.js';
+import { OfferEventTracker } from '../../../../features/gateway/lan/offer-event-tracker.ts';
 import {
   HEALTH_LEVELS,
   HOST_STATES,
   type NetworkEvent,
-} from '../../../../lib/api/network-overview.js';
-import { formatEvent } from '../../../../lib/api/overview-format.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
-import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
-import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
-import { NetworkEventLog } from '../../../../lib/health/network-event-log.js';
-import { findSources } from '../../../../scripts/reference/sources.js';
-import { syntheticReport } from '../../../support/browser/synthetic-network.js';
-import { testContext } from '../../../support/context.js';
-import { projectRoot } from '../../../support/vectors.js';
-import { addRule, MemberRig, nameOf } from '../../features/membership/member-rig.js';
+} from '../../../../lib/api/network-overview.ts';
+import { formatEvent } from '../../../../lib/api/overview-format.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.ts';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
+import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.ts';
+import { NetworkEventLog } from '../../../../lib/health/network-event-log.ts';
+import { findSources } from '../../../../scripts/reference/sources.ts';
+import { syntheticReport } from '../../../support/browser/synthetic-network.ts';
+import { testContext } from '../../../support/context.ts';
+import { projectRoot } from '../../../support/vectors.ts';
+import { addRule, MemberRig, nameOf } from '../../features/membership/member-rig.ts';
 
 const MAX_CHARS = 72;
 /** Matches a second clause, a quoted command or an instruction. */

@@ -5,20 +5,20 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CUT_OFF } from '../../../../ipam/problems.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import type { ClusterNodeReport } from '../../../../lib/api/status-report.js';
-import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
+import { CUT_OFF } from '../../../../ipam/problems.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import type { ClusterNodeReport } from '../../../../lib/api/status-report.ts';
+import { findEndpoint } from '../../../../lib/health/find-endpoint.ts';
 import {
   assessHostHealth,
   type HostHealth,
   isUnencryptedConnection,
   levelOf,
-} from '../../../../lib/health/host-health.js';
-import { assembleProblems, summarizeHealth } from '../../../../lib/health/problem-list.js';
-import { fake } from '../../../support/context.js';
-import { emptyReport } from '../../../support/fakes/reporter.js';
-import type { ServedReport } from '../../../support/served-report.js';
+} from '../../../../lib/health/host-health.ts';
+import { assembleProblems, summarizeHealth } from '../../../../lib/health/problem-list.ts';
+import { fake } from '../../../support/context.ts';
+import { emptyReport } from '../../../support/fakes/reporter.ts';
+import type { ServedReport } from '../../../support/served-report.ts';
 
 interface Neighbour {
   readonly nickname: string;

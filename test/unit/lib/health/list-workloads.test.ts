@@ -2,17 +2,17 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import type { WorkloadAttachmentInfo } from '../../../../lib/api/workload-endpoints.js';
-import { findEndpoint } from '../../../../lib/health/find-endpoint.js';
-import { listWorkloads } from '../../../../lib/health/list-workloads.js';
-import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import type { WorkloadAttachmentInfo } from '../../../../lib/api/workload-endpoints.ts';
+import { findEndpoint } from '../../../../lib/health/find-endpoint.ts';
+import { listWorkloads } from '../../../../lib/health/list-workloads.ts';
+import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.ts';
 import {
   composeContainer,
   dnsEntry,
   withWorkloads,
-} from '../../../support/fakes/workload-report.js';
-import type { ServedReport } from '../../../support/served-report.js';
+} from '../../../support/fakes/workload-report.ts';
+import type { ServedReport } from '../../../support/served-report.ts';
 
 const [LOCAL, REMOTE, DEAD] = [0, 1, 2].map(nameOf) as [string, string, string];
 const BASE = syntheticReport(3, { stopped: 2 });

@@ -5,19 +5,19 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HOST_STATES, type HostState } from '../../../../lib/api/network-overview.js';
-import { formatEvent } from '../../../../lib/api/overview-format.js';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { MAX_PEERS } from '../../../../lib/core/limits.js';
-import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
-import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.js';
-import { LinkHistory } from '../../../../lib/health/link-history.js';
-import { NetworkEventLog, type StoredEventLog } from '../../../../lib/health/network-event-log.js';
+import { HOST_STATES, type HostState } from '../../../../lib/api/network-overview.ts';
+import { formatEvent } from '../../../../lib/api/overview-format.ts';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { MAX_PEERS } from '../../../../lib/core/limits.ts';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
+import { buildNetworkSnapshot } from '../../../../lib/health/build-overview.ts';
+import { LinkHistory } from '../../../../lib/health/link-history.ts';
+import { NetworkEventLog, type StoredEventLog } from '../../../../lib/health/network-event-log.ts';
 import {
   nicknameOf,
   type SimulatedFaults,
   syntheticReport,
-} from '../../../support/browser/synthetic-network.js';
+} from '../../../support/browser/synthetic-network.ts';
 
 const POLL_INTERVAL_MS = 10_000;
 const EMPTY_RECORD: StoredEventLog = { events: [], hostNicknames: {}, routerVersion: '' };

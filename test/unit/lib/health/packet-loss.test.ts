@@ -8,8 +8,8 @@ import {
   describeThrottling,
   losesFramesAtLowRate,
   lossPercentOf,
-} from '../../../../lib/health/packet-loss.js';
-import { fake } from '../../../support/context.js';
+} from '../../../../lib/health/packet-loss.ts';
+import { fake } from '../../../support/context.ts';
 
 type Extra = Parameters<typeof describeThrottling>[0];
 

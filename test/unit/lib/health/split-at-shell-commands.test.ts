@@ -1,7 +1,7 @@
 /** Tests which parts of a problem's advice the dashboard offers for copying. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { splitFixAtCommands } from '../../../../lib/api/split-at-commands.js';
+import { splitFixAtCommands } from '../../../../lib/api/split-at-commands.ts';
 
 const commandsOf = (text: string, command: string | null = null): string[] =>
   splitFixAtCommands({ text, command }).filter((_, index) => index % 2 === 1);

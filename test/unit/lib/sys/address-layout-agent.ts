@@ -3,7 +3,7 @@
  * lines of JSON: one for the main thread, and one for a worker like the data plane's.
  */
 import { isMainThread, Worker } from 'node:worker_threads';
-import { koffi, spyOnNativeCalls } from './native-call-spy.js';
+import { koffi, spyOnNativeCalls } from './native-call-spy.ts';
 
 const layout = { packets: 0, callList: 0, trampoline: 0 };
 export type AddressLayout = typeof layout;
@@ -14,8 +14,8 @@ spyOnNativeCalls((callee, args) => {
   // The other arguments are small counts.
   layout.callList = Math.max(...args.map(Number));
 });
-const { UdpPort } = await import('../../../../fastdp/io/udp-port.js');
-const { loadAesGcmBackend } = await import('../../../../lib/sys/crypto/load-aead.js');
+const { UdpPort } = await import('../../../../fastdp/io/udp-port.ts');
+const { loadAesGcmBackend } = await import('../../../../lib/sys/crypto/load-aead.ts');
 
 layout.packets = Number(koffi.address(new UdpPort([]).sendBuffer));
 loadAesGcmBackend();

@@ -3,9 +3,9 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import type { AddressLayout } from './address-layout-agent.js';
+import type { AddressLayout } from './address-layout-agent.ts';
 
-const AGENT = fileURLToPath(new URL('./address-layout-agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('./address-layout-agent.ts', import.meta.url));
 const PROCESSES = 3;
 
 /** The layouts of two threads in each process. */

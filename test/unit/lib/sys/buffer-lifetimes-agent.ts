@@ -6,10 +6,10 @@ import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { setFlagsFromString } from 'node:v8';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { createUnderlayPath } from '../../../../lib/core/socket-address.js';
-import { koffi, spyOnNativeCalls } from './native-call-spy.js';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { createUnderlayPath } from '../../../../lib/core/socket-address.ts';
+import { koffi, spyOnNativeCalls } from './native-call-spy.ts';
 
 const collectGarbage = globalThis.gc as () => void;
 let isCollecting = false;
@@ -18,39 +18,39 @@ spyOnNativeCalls((callee) => {
   if (isCollecting && !/ (close|socket|setns)\(/.test(`${callee}`)) collectGarbage();
 });
 
-const { runOffloadSelfTest } = await import('../../../../fastdp/io/offload-self-test.js');
-const { OffloadStateTracker } = await import('../../../../fastdp/io/offload-state-tracker.js');
-const { encodeHeartbeat } = await import('../../../../fastdp/kernel/heartbeat-frame.js');
-const { VxlanSocket } = await import('../../../../fastdp/kernel/io/vxlan-socket.js');
-const { BpfMap, BpfProgram, openProgramMaps } = await import('../../../../lib/sys/bpf/bpf.js');
-const { BpfAssembler } = await import('../../../../lib/sys/bpf/bpf-assembler.js');
-const { loadAegisBackend } = await import('../../../../lib/sys/crypto/aegis.js');
+const { runOffloadSelfTest } = await import('../../../../fastdp/io/offload-self-test.ts');
+const { OffloadStateTracker } = await import('../../../../fastdp/io/offload-state-tracker.ts');
+const { encodeHeartbeat } = await import('../../../../fastdp/kernel/heartbeat-frame.ts');
+const { VxlanSocket } = await import('../../../../fastdp/kernel/io/vxlan-socket.ts');
+const { BpfMap, BpfProgram, openProgramMaps } = await import('../../../../lib/sys/bpf/bpf.ts');
+const { BpfAssembler } = await import('../../../../lib/sys/bpf/bpf-assembler.ts');
+const { loadAegisBackend } = await import('../../../../lib/sys/crypto/aegis.ts');
 const { loadAndTestAegisBackend, loadAesGcmBackend, loadChaChaBackend } = await import(
-  '../../../../lib/sys/crypto/load-aead.js'
+  '../../../../lib/sys/crypto/load-aead.ts'
 );
 const { loadSecretbox, loadWasmSecretbox } = await import(
-  '../../../../lib/sys/crypto/secretbox.js'
+  '../../../../lib/sys/crypto/secretbox.ts'
 );
-const { getDriverName } = await import('../../../../lib/sys/ethernet/ethtool.js');
-const { sendRawIpPacket } = await import('../../../../lib/sys/ethernet/inject-packet.js');
-const { sendFrame } = await import('../../../../lib/sys/ethernet/packet-socket.js');
-const { Tap } = await import('../../../../lib/sys/ethernet/tap.js');
-const { IcmpEchoSocket } = await import('../../../../lib/sys/icmp-echo.js');
-const { libc } = await import('../../../../lib/sys/libc.js');
+const { getDriverName } = await import('../../../../lib/sys/ethernet/ethtool.ts');
+const { sendRawIpPacket } = await import('../../../../lib/sys/ethernet/inject-packet.ts');
+const { sendFrame } = await import('../../../../lib/sys/ethernet/packet-socket.ts');
+const { Tap } = await import('../../../../lib/sys/ethernet/tap.ts');
+const { IcmpEchoSocket } = await import('../../../../lib/sys/icmp-echo.ts');
+const { libc } = await import('../../../../lib/sys/libc.ts');
 const { NetlinkEventSocket, waitReadable } = await import(
-  '../../../../lib/sys/netlink/netlink-event-socket.js'
+  '../../../../lib/sys/netlink/netlink-event-socket.ts'
 );
-const { NftablesBatch } = await import('../../../../lib/sys/netlink/nftables-batch.js');
-const { RouteNetlink } = await import('../../../../lib/sys/netlink/rtnetlink.js');
+const { NftablesBatch } = await import('../../../../lib/sys/netlink/nftables-batch.ts');
+const { RouteNetlink } = await import('../../../../lib/sys/netlink/rtnetlink.ts');
 const { attachProgram, listAttachedPrograms } = await import(
-  '../../../../lib/sys/netlink/traffic-control.js'
+  '../../../../lib/sys/netlink/traffic-control.ts'
 );
-const sockets = await import('../../../../lib/sys/socket-options.js');
+const sockets = await import('../../../../lib/sys/socket-options.ts');
 const { attachSocketFilter, ClassicBpfOpcode } = await import(
-  '../../../../lib/sys/udp/socket-filter.js'
+  '../../../../lib/sys/udp/socket-filter.ts'
 );
 const { getPathMtu, selectSourceAddress } = await import(
-  '../../../../lib/sys/udp/udp-socket-pair.js'
+  '../../../../lib/sys/udp/udp-socket-pair.ts'
 );
 
 const LOOPBACK = parseIp('127.0.0.1');

@@ -9,11 +9,11 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { type TestContext, test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { requireBpf } from '../../../support/requirements.js';
-import type { Scenario } from './buffer-lifetimes-agent.js';
-import { addNetns, sysctl } from './netns-lab.js';
+import { requireBpf } from '../../../support/requirements.ts';
+import type { Scenario } from './buffer-lifetimes-agent.ts';
+import { addNetns, sysctl } from './netns-lab.ts';
 
-const AGENT = fileURLToPath(new URL('./buffer-lifetimes-agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('./buffer-lifetimes-agent.ts', import.meta.url));
 /** Without inlining, the start of the collections does not deoptimise the spy's callers. */
 const FLAGS = [
   ...['--expose-gc', '--no-concurrent-array-buffer-sweeping', '--no-concurrent-recompilation'],

@@ -2,8 +2,8 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
-import { disableCoreDumps } from '../../../../lib/sys/core-dumps.js';
-import { declareCFunction } from '../../../../lib/sys/libc.js';
+import { disableCoreDumps } from '../../../../lib/sys/core-dumps.ts';
+import { declareCFunction } from '../../../../lib/sys/libc.ts';
 
 const PR_GET_DUMPABLE = 3;
 

@@ -9,16 +9,16 @@ import { getPriority } from 'node:os';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import { requestShortTimeSlice } from '../../../../lib/sys/cpu-scheduling.js';
-import { requireRealRoot } from '../../../support/requirements.js';
-import { getTimeSliceNanoseconds } from '../../../support/time-slice.js';
+import { requestShortTimeSlice } from '../../../../lib/sys/cpu-scheduling.ts';
+import { requireRealRoot } from '../../../support/requirements.ts';
+import { getTimeSliceNanoseconds } from '../../../support/time-slice.ts';
 
 const SLICE_NS = 150_000;
 
 test('requesting a short scheduler time slice affects only the calling thread', async (t) => {
   const before = getTimeSliceNanoseconds();
-  const module = new URL('../../../../lib/sys/cpu-scheduling.js', import.meta.url).href;
-  const reader = new URL('../../../support/time-slice.js', import.meta.url).href;
+  const module = new URL('../../../../lib/sys/cpu-scheduling.ts', import.meta.url).href;
+  const reader = new URL('../../../support/time-slice.ts', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
     import(${JSON.stringify(module)}).then(async ({ requestShortTimeSlice }) => {
@@ -48,7 +48,7 @@ test('a scheduler time slice below the kernel minimum is rejected or clamped', (
 
 test('changing the nice value affects only the calling thread', async () => {
   const before = getPriority();
-  const module = new URL('../../../../lib/sys/cpu-scheduling.js', import.meta.url).href;
+  const module = new URL('../../../../lib/sys/cpu-scheduling.ts', import.meta.url).href;
   const source = `
     const { parentPort } = require('node:worker_threads');
     const { getPriority } = require('node:os');
@@ -71,7 +71,7 @@ test('the autogroup nice value is changed only if the process is the session lea
     return;
   }
   if (!requireRealRoot(t)) return;
-  const module = new URL('../../../../lib/sys/cpu-scheduling.js', import.meta.url).href;
+  const module = new URL('../../../../lib/sys/cpu-scheduling.ts', import.meta.url).href;
   const source = `
     import { readFileSync } from 'node:fs';
     import { setAutogroupNice } from ${JSON.stringify(module)};

@@ -1,8 +1,8 @@
 /** Tests that an eventfd wakes up a poll. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { EventFd } from '../../../../lib/sys/eventfd.js';
-import { POLLIN, PollSet } from '../../../../lib/sys/poll.js';
+import { EventFd } from '../../../../lib/sys/eventfd.ts';
+import { POLLIN, PollSet } from '../../../../lib/sys/poll.ts';
 
 test('a signalled eventfd stays readable until it is cleared', (t) => {
   const event = EventFd.create();

@@ -5,11 +5,11 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readIptablesLegacyFilter } from '../../../../lib/sys/iptables-legacy-filter.js';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { requireNetns, requireTool } from '../../../support/requirements.js';
-import { runSync } from '../../../support/shell.js';
-import { addNetns } from './netns-lab.js';
+import { readIptablesLegacyFilter } from '../../../../lib/sys/iptables-legacy-filter.ts';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { requireNetns, requireTool } from '../../../support/requirements.ts';
+import { runSync } from '../../../support/shell.ts';
+import { addNetns } from './netns-lab.ts';
 
 test('iptables-legacy rules with negations or source ports are not mistaken for plain rules', (t) => {
   if (!requireNetns(t) || !requireTool(t, 'iptables-legacy')) return;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { test } from 'node:test';
-import { KernelLog, parseKernelLogRecord } from '../../../../lib/sys/kernel-log.js';
+import { KernelLog, parseKernelLogRecord } from '../../../../lib/sys/kernel-log.ts';
 
 test('kernel log records written by user space are ignored', () => {
   const text = 'random: crng reseeded due to virtual machine fork';

@@ -6,11 +6,11 @@ import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { EventFd } from '../../../../lib/sys/eventfd.js';
-import { declareAsyncCFunction, errno, errnoName, libc } from '../../../../lib/sys/libc.js';
-import { type MachineCode, NativeMemory } from '../../../../lib/sys/native-memory.js';
-import { POLLIN } from '../../../../lib/sys/poll.js';
-import { waitFor } from '../../../support/wait.js';
+import { EventFd } from '../../../../lib/sys/eventfd.ts';
+import { declareAsyncCFunction, errno, errnoName, libc } from '../../../../lib/sys/libc.ts';
+import { type MachineCode, NativeMemory } from '../../../../lib/sys/native-memory.ts';
+import { POLLIN } from '../../../../lib/sys/poll.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const EFAULT = 14;
 

@@ -3,8 +3,8 @@
  * ends.
  */
 import type { TestContext } from 'node:test';
-import { Lab } from '../../../support/lab/lab.js';
-import { runSync } from '../../../support/shell.js';
+import { Lab } from '../../../support/lab/lab.ts';
+import { runSync } from '../../../support/shell.ts';
 
 const labs = new WeakMap<TestContext, Lab>();
 

@@ -2,9 +2,9 @@
 import assert from 'node:assert/strict';
 import { readlinkSync } from 'node:fs';
 import { test } from 'node:test';
-import { withNetns } from '../../../../lib/sys/netns.js';
-import { requireNetns } from '../../../support/requirements.js';
-import { addNetns } from './netns-lab.js';
+import { withNetns } from '../../../../lib/sys/netns.ts';
+import { requireNetns } from '../../../support/requirements.ts';
+import { addNetns } from './netns-lab.ts';
 
 test('withNetns restores the original namespace after the callback, even if it throws', (t) => {
   if (!requireNetns(t)) return;

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import crypto from 'node:crypto';
 import { syncBuiltinESMExports } from 'node:module';
 import { test } from 'node:test';
-import { systemRandom } from '../../../../lib/sys/random.js';
+import { systemRandom } from '../../../../lib/sys/random.ts';
 
 test('systemRandom returns values of the requested length and range', () => {
   assert.equal(systemRandom.bytes(0).length, 0);

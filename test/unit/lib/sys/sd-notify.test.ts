@@ -1,17 +1,17 @@
 /** Tests sd_notify messages to systemd. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { libc } from '../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../lib/sys/native-memory.js';
-import { sdNotify } from '../../../../lib/sys/sd-notify.js';
+import { libc } from '../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../lib/sys/native-memory.ts';
+import { sdNotify } from '../../../../lib/sys/sd-notify.ts';
 import {
   AF_UNIX,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
   SOCK_NONBLOCK,
-} from '../../../../lib/sys/socket-options.js';
-import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
-import { testContext } from '../../../support/context.js';
+} from '../../../../lib/sys/socket-options.ts';
+import { SystemdNotifier } from '../../../../router/process/systemd-notifier.ts';
+import { testContext } from '../../../support/context.ts';
 
 /**
  * Binds an abstract socket. Returns a function that reads the next message, or an empty string if

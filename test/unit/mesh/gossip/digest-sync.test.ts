@@ -4,21 +4,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { sha256TruncatedTo64Bits } from '../../../../lib/core/crypto/digest.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
+import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { sha256TruncatedTo64Bits } from '../../../../lib/core/crypto/digest.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
 import {
   createDigestSyncRequest,
   type DigestResponse,
   MAX_DIGEST_MESSAGE_BYTES,
   respondToDigests,
-} from '../../../../mesh/gossip/digest-sync.js';
+} from '../../../../mesh/gossip/digest-sync.ts';
 import type {
   GossipChannel,
   GossipData,
   PartialGossipChannel,
-} from '../../../../mesh/gossip-channel.js';
-import { forSeeds, SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../mesh/gossip-channel.ts';
+import { forSeeds, SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 /**
  * A gossip channel whose state is a set of numbered, versioned entries. The higher version wins.

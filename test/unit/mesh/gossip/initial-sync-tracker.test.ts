@@ -1,9 +1,9 @@
 /** Tests that a router neither relays nor requests again the state that it is still downloading. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { Gossip } from '../../../../mesh/gossip/gossip.js';
-import type { GossipData } from '../../../../mesh/gossip-channel.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { Gossip } from '../../../../mesh/gossip/gossip.ts';
+import type { GossipData } from '../../../../mesh/gossip-channel.ts';
 
 const [SOURCE, OTHER, LEGACY] = [2, 3, 4] as [PeerName, PeerName, PeerName];
 const payload = Uint8Array.of(1);

@@ -3,8 +3,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { UNKNOWN_PEER } from '../../../../lib/core/peer-name.js';
+import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { UNKNOWN_PEER } from '../../../../lib/core/peer-name.ts';
 import {
   MAX_PENDING_RELAY_BYTES,
   MAX_PENDING_RELAY_PAYLOADS,
@@ -12,7 +12,7 @@ import {
   OpaqueGossipData,
   RELAY_DEDUP_WINDOW_MS,
   RelayOnlyGossipChannel,
-} from '../../../../mesh/gossip/relay-only-channel.js';
+} from '../../../../mesh/gossip/relay-only-channel.ts';
 
 test('a duplicate payload on an unknown gossip channel is relayed at most once in 30 s', () => {
   const channel = new RelayOnlyGossipChannel('x');

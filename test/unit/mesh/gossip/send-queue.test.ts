@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   OpaqueGossipData,
   RelayOnlyGossipChannel,
-} from '../../../../mesh/gossip/relay-only-channel.js';
-import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/send-queue.js';
-import { WordSetGossip } from '../../../sim/world/sim-channel.js';
+} from '../../../../mesh/gossip/relay-only-channel.ts';
+import { GossipSendQueue, MAX_QUEUED_UNICASTS } from '../../../../mesh/gossip/send-queue.ts';
+import { WordSetGossip } from '../../../sim/world/sim-channel.ts';
 
 const name = (value: number): PeerName => value as PeerName;
 const newSlots = (): GossipSendQueue => new GossipSendQueue(name(1));

@@ -6,16 +6,16 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { type AddressInfo, createServer, Socket } from 'node:net';
 import { type TestContext, test } from 'node:test';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
 import {
   type HandshakeProbeOptions,
   type HandshakeProbeResult,
   probeHandshake,
-} from '../../../../mesh/io/handshake-probe.js';
-import { ConnectionRig } from '../../../sim/world/connection-rig.js';
-import { networkPassword } from '../../../support/members.js';
+} from '../../../../mesh/io/handshake-probe.ts';
+import { ConnectionRig } from '../../../sim/world/connection-rig.ts';
+import { networkPassword } from '../../../support/members.ts';
 
 const CORRECT_PASSWORD = encodeUtf8('open sesame');
 const OPTIONS: HandshakeProbeOptions = {

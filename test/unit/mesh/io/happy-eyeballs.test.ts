@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { Socket } from 'node:net';
 import { mock, type TestContext, test } from 'node:test';
-import { CONNECTION_ATTEMPT_DELAY_MS, HappyEyeballs } from '../../../../mesh/io/happy-eyeballs.js';
+import { CONNECTION_ATTEMPT_DELAY_MS, HappyEyeballs } from '../../../../mesh/io/happy-eyeballs.ts';
 
 const TIMEOUT_MS = 10_000;
 

@@ -12,30 +12,30 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import os from 'node:os';
 import { type TestContext, test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { errorCode } from '../../../../lib/core/errors.js';
-import { formatHostsLine, HOSTS_FILE } from '../../../../lib/core/etc-hosts/host-entries.js';
-import { type Ip, parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../lib/sys/socket-options.js';
-import { listAdvertisedAddresses } from '../../../../mesh/io/advertised-addresses.js';
-import { MeshRunner } from '../../../../mesh/io/mesh-runner.js';
-import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.js';
-import { TcpSession } from '../../../../mesh/io/tcp-session.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { errorCode } from '../../../../lib/core/errors.ts';
+import { formatHostsLine, HOSTS_FILE } from '../../../../lib/core/etc-hosts/host-entries.ts';
+import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../lib/sys/socket-options.ts';
+import { listAdvertisedAddresses } from '../../../../mesh/io/advertised-addresses.ts';
+import { MeshRunner } from '../../../../mesh/io/mesh-runner.ts';
+import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.ts';
+import { TcpSession } from '../../../../mesh/io/tcp-session.ts';
 import {
   TCP_MSS_BYTES,
   type TcpHandlers,
   TcpTransport,
-} from '../../../../mesh/io/tcp-transport.js';
-import type { Mesh } from '../../../../mesh/mesh.js';
-import type { OverlayTransport, TransportEvent } from '../../../../mesh/overlay-transport.js';
-import type { DialAction } from '../../../../mesh/peer/dialer.js';
-import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.js';
-import { generousTimeoutMs } from '../../../support/wait.js';
+} from '../../../../mesh/io/tcp-transport.ts';
+import type { Mesh } from '../../../../mesh/mesh.ts';
+import type { OverlayTransport, TransportEvent } from '../../../../mesh/overlay-transport.ts';
+import type { DialAction } from '../../../../mesh/peer/dialer.ts';
+import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.ts';
+import { generousTimeoutMs } from '../../../support/wait.ts';
 
 const DEADLINE_MS = generousTimeoutMs(10_000);
 

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { syncBuiltinESMExports } from 'node:module';
 import os from 'node:os';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { LanDiscoverySockets } from '../../../../mesh/io/lan-discovery-sockets.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { LanDiscoverySockets } from '../../../../mesh/io/lan-discovery-sockets.ts';
 
 test('a temporary failure to list local addresses is logged and does not crash LAN discovery', (t) => {
   const noted: string[] = [];

@@ -1,21 +1,21 @@
 /** Tests LAN discovery: the announcement format, and which announced routers are dialled. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   decodeLanAnnouncement,
   deriveLanAnnouncementKey,
   encodeLanAnnouncement,
   LAN_ANNOUNCEMENT_BYTES,
-} from '../../../../mesh/lan/lan-announcement.js';
+} from '../../../../mesh/lan/lan-announcement.ts';
 import {
   isLanDiscoveredTarget,
   MulticastDiscovery,
   type MulticastDiscoveryAction,
-} from '../../../../mesh/lan/multicast-discovery.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../mesh/lan/multicast-discovery.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 const SELF = 1 as PeerName;
 const OTHER = 2 as PeerName;

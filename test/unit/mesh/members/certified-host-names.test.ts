@@ -1,16 +1,16 @@
 /** Tests how host names are certified, how conflicts are decided, and what DNS then resolves. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HostNameGuard } from '../../../../dns/host-name-guard.js';
-import { DnsNameTable } from '../../../../dns/name-table.js';
-import { parseDnsRecordData } from '../../../../dns/record-data.js';
-import { isNameWithheld } from '../../../../features/membership/host-naming.js';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { memberContext } from '../../../support/member-context.js';
-import { hostKeyOf, networkPassword } from '../../../support/members.js';
+import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
+import { parseDnsRecordData } from '../../../../dns/record-data.ts';
+import { isNameWithheld } from '../../../../features/membership/host-naming.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { memberContext } from '../../../support/member-context.ts';
+import { hostKeyOf, networkPassword } from '../../../support/members.ts';
 
 const [A, B, C, D] = [1, 2, 3, 4] as [PeerName, PeerName, PeerName, PeerName];
 const DOMAIN = 'weave.local.';

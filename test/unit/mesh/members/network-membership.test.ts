@@ -7,20 +7,20 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.js';
-import { MAX_PEERS } from '../../../../lib/core/limits.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { MembershipExchange } from '../../../../mesh/members/membership-exchange.js';
+import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.ts';
+import { MAX_PEERS } from '../../../../lib/core/limits.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { MembershipExchange } from '../../../../mesh/members/membership-exchange.ts';
 import {
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../../mesh/members/membership-messages.js';
+} from '../../../../mesh/members/membership-messages.ts';
 import type {
   MembershipOptions,
   StoredMembershipState,
-} from '../../../../mesh/members/membership-types.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
+} from '../../../../mesh/members/membership-types.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import {
   decodeTrustRecord,
   encodeTrustRecordList,
@@ -28,11 +28,11 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../../mesh/members/trust-record.js';
-import { TrustRecordChannel } from '../../../../mesh/members/trust-record-channel.js';
-import { MAX_CA_KEY_LINKS, TRUST_STORE_LIMITS } from '../../../../mesh/members/trust-store.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { claimCaKey, hostKeyOf, networkPassword } from '../../../support/members.js';
+} from '../../../../mesh/members/trust-record.ts';
+import { TrustRecordChannel } from '../../../../mesh/members/trust-record-channel.ts';
+import { MAX_CA_KEY_LINKS, TRUST_STORE_LIMITS } from '../../../../mesh/members/trust-store.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { claimCaKey, hostKeyOf, networkPassword } from '../../../support/members.ts';
 
 const [LOCAL, PEER] = [1, 2] as [PeerName, PeerName];
 const password = networkPassword(encodeUtf8(`weave3-${'A'.repeat(64)}`));

@@ -1,15 +1,15 @@
 /** Tests the encoding and the size limits of trust records and membership messages. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, toHex } from '../../../../lib/core/bytes.js';
-import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { concatBytes, toHex } from '../../../../lib/core/bytes.ts';
+import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   decodeMembershipMessage,
   encodeMembershipMessage,
   type MembershipMessage,
-} from '../../../../mesh/members/membership-messages.js';
+} from '../../../../mesh/members/membership-messages.ts';
 import {
   batchTrustRecords,
   decodeTrustRecord,
@@ -21,8 +21,8 @@ import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../../mesh/members/trust-record.js';
-import { hostKeyOf } from '../../../support/members.js';
+} from '../../../../mesh/members/trust-record.ts';
+import { hostKeyOf } from '../../../support/members.ts';
 
 const [name, author] = [2, 1] as [PeerName, PeerName];
 const ca = new SigningKey(new Uint8Array(32).fill(1));

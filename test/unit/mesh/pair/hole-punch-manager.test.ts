@@ -1,16 +1,16 @@
 /** Tests when a host tries UDP hole punching, and which addresses it tries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseEndpoint } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.js';
-import { selectEndpoints } from '../../../../mesh/pair/host-endpoints.js';
+import { parseEndpoint } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { HolePunchManager } from '../../../../mesh/pair/hole-punch-manager.ts';
+import { selectEndpoints } from '../../../../mesh/pair/host-endpoints.ts';
 import {
   isSymmetricNat,
   listLocalNatCandidates,
   type NatCandidate,
-} from '../../../../mesh/pair/nat-candidates.js';
-import { fake } from '../../../support/context.js';
+} from '../../../../mesh/pair/nat-candidates.ts';
+import { fake } from '../../../support/context.ts';
 
 const B = 2 as PeerName;
 const SECOND = 1_000;

@@ -4,18 +4,18 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex } from '../../../../lib/core/bytes.js';
-import { HOST_KEY_BYTES, HostKey } from '../../../../lib/core/crypto/host-key.js';
-import { NoiseHandshake } from '../../../../lib/core/crypto/noise.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { PairKey } from '../../../../mesh/overlay-transport.js';
-import type { NatCandidate } from '../../../../mesh/pair/nat-candidates.js';
+import { toHex } from '../../../../lib/core/bytes.ts';
+import { HOST_KEY_BYTES, HostKey } from '../../../../lib/core/crypto/host-key.ts';
+import { NoiseHandshake } from '../../../../lib/core/crypto/noise.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { PairKey } from '../../../../mesh/overlay-transport.ts';
+import type { NatCandidate } from '../../../../mesh/pair/nat-candidates.ts';
 import {
   PairKeyExchange,
   type PairKeyExchangeResult,
-} from '../../../../mesh/pair/pair-key-exchange.js';
-import { CHACHA, CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../mesh/pair/pair-key-exchange.ts';
+import { CHACHA, CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 const A = 0x8200_0000_0001 as PeerName;
 const B = 0x8200_0000_0002 as PeerName;

@@ -1,10 +1,10 @@
 /** Tests reliable streams over UDP: delivery, congestion control, and what outsiders can cause. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { errorCode } from '../../../../lib/core/errors.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { forSeeds } from '../../../sim/world/seeded-random.js';
-import { exchange, openStream, StreamEnd } from '../../../support/stream-pair.js';
+import { errorCode } from '../../../../lib/core/errors.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { forSeeds } from '../../../sim/world/seeded-random.ts';
+import { exchange, openStream, StreamEnd } from '../../../support/stream-pair.ts';
 
 const VICTIM = { ip: parseIp('203.0.113.1'), port: 53 };
 

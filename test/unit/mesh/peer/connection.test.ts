@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../lib/core/bytes.js';
-import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import { CONTROL_TAG } from '../../../../mesh/control-message.js';
-import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.js';
+import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import { CONTROL_TAG } from '../../../../mesh/control-message.ts';
+import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.ts';
 import {
   ConnectionRig,
   type ConnectionRigOptions,
   exchange,
-} from '../../../sim/world/connection-rig.js';
+} from '../../../sim/world/connection-rig.ts';
 
 function pair(
   outbound: ConnectionRigOptions = {},

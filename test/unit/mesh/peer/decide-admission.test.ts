@@ -3,22 +3,22 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.js';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from '../../../../mesh/peer/close-reasons.ts';
 import {
   type AdmissionMeshState,
   type AdmissionRequest,
   decideAdmission,
-} from '../../../../mesh/peer/decide-admission.js';
+} from '../../../../mesh/peer/decide-admission.ts';
 import {
   buildOpenConnectionsHandshakeField,
   hasInitiatorLostConnection,
   OPEN_CONNECTIONS_FEATURE_KEY,
   parseOpenConnectionsHandshakeField,
-} from '../../../../mesh/peer/detect-stale-connection.js';
-import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.js';
-import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.js';
+} from '../../../../mesh/peer/detect-stale-connection.ts';
+import { CIPHERS } from '../../../../mesh/peer/negotiate-cipher.ts';
+import { isTrustedAddress } from '../../../../mesh/peer/trusted-subnets.ts';
 
 const request: AdmissionRequest = {
   name: 2 as PeerName,

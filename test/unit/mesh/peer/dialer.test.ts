@@ -1,30 +1,30 @@
 /** Tests the dialer with a fake clock that jumps from one timer to the next. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
-} from '../../../../mesh/peer/close-reasons.js';
+} from '../../../../mesh/peer/close-reasons.ts';
 import {
   INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
-} from '../../../../mesh/peer/dial-target.js';
+} from '../../../../mesh/peer/dial-target.ts';
 import {
   Dialer,
   type DialerMeshState,
   type DialerOptions,
   MAX_CONCURRENT_DISCOVERY_DIALS,
   MAX_DISCOVERED_TARGETS,
-} from '../../../../mesh/peer/dialer.js';
-import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.js';
-import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
-import type { LinkSelection } from '../../../../mesh/topology/link-selector.js';
-import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
-import { fc } from '../../../support/fast-check.js';
-import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+} from '../../../../mesh/peer/dialer.ts';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.ts';
+import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.ts';
+import type { LinkSelection } from '../../../../mesh/topology/link-selector.ts';
+import type { PeerEntry } from '../../../../mesh/topology/peer-entry.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { entry, link, linkMap, seededRandom } from '../../../support/topology.ts';
 
 const REFUSED = { code: 'econnrefused', text: 'connection refused' };
 const OTHER = 2 as PeerName;

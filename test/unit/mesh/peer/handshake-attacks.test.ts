@@ -5,15 +5,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
 import {
   deriveSessionKey,
   keyPairFromPrivateKey,
   secretboxOpen,
-} from '../../../../lib/core/crypto/nacl.js';
-import { encodeFeatures } from '../../../../mesh/peer/handshake-features.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
-import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
+} from '../../../../lib/core/crypto/nacl.ts';
+import { encodeFeatures } from '../../../../mesh/peer/handshake-features.ts';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.ts';
+import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.ts';
 
 const password = encodeUtf8('open sesame');
 const HEADER_BYTES = 7;

@@ -1,15 +1,15 @@
 /** Tests the handshake feature map against vectors that Weave Net 2 accepted or rejected. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ProtocolError } from '../../../../lib/core/errors.js';
-import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
+import { ProtocolError } from '../../../../lib/core/errors.ts';
+import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
 import {
   buildHandshakeFeatureMap,
   decodeFeatures,
   encodeFeatures,
   parseFeatures,
-} from '../../../../mesh/peer/handshake-features.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../mesh/peer/handshake-features.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Case {
   name: string;

@@ -5,13 +5,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.js';
-import { secretboxOpen, secretboxSeal } from '../../../../lib/core/crypto/nacl.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { decodeFeatures } from '../../../../mesh/peer/handshake-features.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
-import { ConnectionRig } from '../../../sim/world/connection-rig.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { secretboxOpen, secretboxSeal } from '../../../../lib/core/crypto/nacl.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { decodeFeatures } from '../../../../mesh/peer/handshake-features.ts';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.ts';
+import { ConnectionRig } from '../../../sim/world/connection-rig.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface End {
   password: string;

@@ -1,8 +1,8 @@
 /** Tests the buffer that reassembles a TCP stream from arbitrarily sized chunks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
-import { fc } from '../../../support/fast-check.js';
+import { InputBuffer } from '../../../../mesh/peer/input-buffer.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 test('the input buffer preserves byte order for any sequence of append and take calls', async () => {
   const steps = fc.array(fc.tuple(fc.nat({ max: 9000 }), fc.nat({ max: 9000 })), { maxLength: 60 });

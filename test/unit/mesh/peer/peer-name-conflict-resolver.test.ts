@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { HostKey } from '../../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { HostKey } from '../../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,
   PeerNameConflictResolver,
-} from '../../../../mesh/peer/peer-name-conflict-resolver.js';
-import { hostKeyOf } from '../../../support/members.js';
+} from '../../../../mesh/peer/peer-name-conflict-resolver.ts';
+import { hostKeyOf } from '../../../support/members.ts';
 
 const name = 1 as PeerName;
 const neighbour = 2 as PeerName;

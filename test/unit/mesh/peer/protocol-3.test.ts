@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.js';
-import type { Random } from '../../../../lib/core/random.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import { CONTROL_TAG } from '../../../../mesh/control-message.js';
-import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.js';
-import { searchSize } from '../../../support/thoroughness.js';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
+import type { Random } from '../../../../lib/core/random.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import { CONTROL_TAG } from '../../../../mesh/control-message.ts';
+import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.ts';
+import { searchSize } from '../../../support/thoroughness.ts';
 
 const made = (byte: number): Uint8Array =>
   encodeUtf8(formatNetworkPassword(new Uint8Array(16).fill(byte), new Uint8Array(32).fill(7)));

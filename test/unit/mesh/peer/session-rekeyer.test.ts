@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { X25519KeyPair } from '../../../../lib/core/crypto/nacl.js';
-import { MessageCipher } from '../../../../lib/core/crypto/noise.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import type { SessionCiphers } from '../../../../mesh/peer/frame-codec.js';
+import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { X25519KeyPair } from '../../../../lib/core/crypto/nacl.ts';
+import { MessageCipher } from '../../../../lib/core/crypto/noise.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import type { SessionCiphers } from '../../../../mesh/peer/frame-codec.ts';
 import {
   REKEY_INTERVAL_MS,
   type RekeyAction,
   SessionRekeyer,
-} from '../../../../mesh/peer/session-rekeyer.js';
+} from '../../../../mesh/peer/session-rekeyer.ts';
 
 const ASK = 0;
 const ANSWER = 1;

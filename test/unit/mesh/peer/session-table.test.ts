@@ -1,12 +1,12 @@
 /** Tests the shared memory limit for partially received messages across all sessions. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Connection } from '../../../../mesh/peer/connection.js';
+import type { Connection } from '../../../../mesh/peer/connection.ts';
 import {
   MAX_BUFFERED_INPUT_BYTES,
   type Session,
   SessionTable,
-} from '../../../../mesh/peer/session-table.js';
+} from '../../../../mesh/peer/session-table.ts';
 
 /** Creates a stub session whose connection has only the members that the session table uses. */
 function session(connId: number): Session & { readonly connection: { bufferedBytes: number } } {

@@ -4,21 +4,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-} from '../../../../mesh/control-message.js';
-import { FrameCodec } from '../../../../mesh/peer/frame-codec.js';
-import { decodeFeatures } from '../../../../mesh/peer/handshake-features.js';
-import { InputBuffer } from '../../../../mesh/peer/input-buffer.js';
-import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.js';
-import { ConnectionRig } from '../../../sim/world/connection-rig.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../mesh/control-message.ts';
+import { FrameCodec } from '../../../../mesh/peer/frame-codec.ts';
+import { decodeFeatures } from '../../../../mesh/peer/handshake-features.ts';
+import { InputBuffer } from '../../../../mesh/peer/input-buffer.ts';
+import { LegacyMessageCipher } from '../../../../mesh/peer/legacy/message-cipher.ts';
+import { ConnectionRig } from '../../../sim/world/connection-rig.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 type Side = 'outbound' | 'inbound';
 interface Message {

@@ -1,20 +1,20 @@
 /** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.js';
-import { HostKey } from '../../../../lib/core/crypto/host-key.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import type { GossipData } from '../../../../mesh/gossip-channel.js';
-import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.js';
-import { RecordStore } from '../../../../mesh/records/record-store.js';
+import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.ts';
+import { RecordStore } from '../../../../mesh/records/record-store.ts';
 import {
   decodeSignedRecords,
   encodeSignedRecords,
   HOST_RECORD_TYPE,
   type SignedRecord,
   signRecord,
-} from '../../../../mesh/records/signed-record.js';
+} from '../../../../mesh/records/signed-record.ts';
 
 const [ALICE, BOB, MALLORY] = [11, 12, 13] as [PeerName, PeerName, PeerName];
 const WORDS = 9;

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   decodeCompactTopology,
   type TopologyEntryUpdate,
-} from '../../../../mesh/topology/compact-topology-codec.js';
-import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../mesh/topology/compact-topology-codec.ts';
+import { PeerTable } from '../../../../mesh/topology/peer-table.ts';
+import { forSeeds, type SeededRandom } from '../../../sim/world/seeded-random.ts';
 import {
   comparable,
   encodeCompactTopology,
@@ -19,7 +19,7 @@ import {
   link,
   linkMap,
   seededRandom,
-} from '../../../support/topology.js';
+} from '../../../support/topology.ts';
 
 const OWNER = 1 as PeerName;
 const READER = 900 as PeerName;

@@ -1,12 +1,12 @@
 /** Tests that a host can always override a topology entry that another member forged for it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.js';
-import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.js';
-import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
-import { MAX_PEERS_WITHOUT_HOST_KEY, PeerTable } from '../../../../mesh/topology/peer-table.js';
-import { entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { RecordSubscriber, SignedRecord } from '../../../../mesh/records/signed-record.ts';
+import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.ts';
+import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.ts';
+import { MAX_PEERS_WITHOUT_HOST_KEY, PeerTable } from '../../../../mesh/topology/peer-table.ts';
+import { entry, link, linkMap, seededRandom } from '../../../support/topology.ts';
 
 const [OWNER, READER, LEGACY_PEER] = [1, 2, 3] as PeerName[] as [PeerName, PeerName, PeerName];
 const LAST = 2n ** 64n - 1n;

@@ -1,12 +1,12 @@
 /** Tests the topology codec against Weave Net 2 payloads and invalid input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../lib/core/bytes.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import { GobEncoder, gob } from '../../../../lib/core/gob/index.js';
-import { splitGobValues } from '../../../../lib/core/gob/split-stream.js';
-import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
-import { fc } from '../../../support/fast-check.js';
+import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { GobEncoder, gob } from '../../../../lib/core/gob/index.ts';
+import { splitGobValues } from '../../../../lib/core/gob/split-stream.ts';
+import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.ts';
+import { fc } from '../../../support/fast-check.ts';
 import {
   comparable,
   entry,
@@ -14,8 +14,8 @@ import {
   link,
   linkMap,
   type VectorPeer,
-} from '../../../support/topology.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../support/topology.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface GossipVectors {
   readonly cases: readonly {

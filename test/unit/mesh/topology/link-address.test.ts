@@ -5,7 +5,7 @@ import {
   formatLinkAddress,
   toDiallableAddress,
   toLinkAddress,
-} from '../../../../mesh/topology/link-address.js';
+} from '../../../../mesh/topology/link-address.ts';
 
 const PORT = 6783;
 

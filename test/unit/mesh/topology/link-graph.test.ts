@@ -1,9 +1,9 @@
 /** Tests that the link graph's cache gives the same result as reading every link. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { LinkGraphBuilder, type PeerRoutingInput } from '../../../../mesh/topology/link-graph.js';
-import { forSeeds } from '../../../sim/world/seeded-random.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { LinkGraphBuilder, type PeerRoutingInput } from '../../../../mesh/topology/link-graph.ts';
+import { forSeeds } from '../../../sim/world/seeded-random.ts';
 
 test('a link graph from cached links equals one built from scratch', () => {
   forSeeds(9400, 5, (random) => {

@@ -1,15 +1,15 @@
 /** Tests how routers in a large network select the peers that they stay connected to. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   findHashRingNeighbours,
   HashRings,
   LinkSelector,
   UNNEEDED_LINK_GRACE_PERIOD_MS,
-} from '../../../../mesh/topology/link-selector.js';
-import type { PeerLink } from '../../../../mesh/topology/peer-entry.js';
-import { entry, seededRandom } from '../../../support/topology.js';
+} from '../../../../mesh/topology/link-selector.ts';
+import type { PeerLink } from '../../../../mesh/topology/peer-entry.ts';
+import { entry, seededRandom } from '../../../support/topology.ts';
 
 const HOSTS = 1000;
 

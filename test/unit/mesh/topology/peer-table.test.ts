@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex } from '../../../../lib/core/bytes.js';
-import { DecodeError, ProtocolError } from '../../../../lib/core/errors.js';
-import { MAX_PEERS } from '../../../../lib/core/limits.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
-import type { PeerEntry } from '../../../../mesh/topology/peer-entry.js';
-import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import { fc } from '../../../support/fast-check.js';
+import { fromHex } from '../../../../lib/core/bytes.ts';
+import { DecodeError, ProtocolError } from '../../../../lib/core/errors.ts';
+import { MAX_PEERS } from '../../../../lib/core/limits.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { decodeTopology, encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.ts';
+import type { PeerEntry } from '../../../../mesh/topology/peer-entry.ts';
+import { PeerTable } from '../../../../mesh/topology/peer-table.ts';
+import { fc } from '../../../support/fast-check.ts';
 import {
   comparable,
   entry,
@@ -20,8 +20,8 @@ import {
   linkMap,
   seededRandom,
   type VectorPeer,
-} from '../../../support/topology.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../support/topology.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface ApplyVectors {
   readonly cases: readonly {

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Clock } from '../../../../lib/core/clock.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
+import type { Clock } from '../../../../lib/core/clock.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   ROUTE_RECALCULATION_DELAY_MS,
   RouteScheduler,
-} from '../../../../mesh/topology/route-scheduler.js';
-import type { PeerRoutingInput } from '../../../../mesh/topology/routes.js';
-import { seededRandom } from '../../../support/topology.js';
+} from '../../../../mesh/topology/route-scheduler.ts';
+import type { PeerRoutingInput } from '../../../../mesh/topology/routes.ts';
+import { seededRandom } from '../../../support/topology.ts';
 
 /**
  * Creates a scheduler for peer 1 in a ring of `count` peers, each linked to the next `width` peers.

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
-import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.js';
-import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import type { PeerRoutingInput, TopologyView } from '../../../../mesh/topology/routes.js';
-import { fc } from '../../../support/fast-check.js';
-import { computeRoutes, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.ts';
+import { LinkGraphBuilder } from '../../../../mesh/topology/link-graph.ts';
+import { PeerTable } from '../../../../mesh/topology/peer-table.ts';
+import type { PeerRoutingInput, TopologyView } from '../../../../mesh/topology/routes.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { computeRoutes, entry, link, linkMap, seededRandom } from '../../../support/topology.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Link {
   readonly from: number;

@@ -1,10 +1,10 @@
 /** Tests short ID ownership. The comparison with Weave Net 2 vectors is in peer-table.test.ts. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { SHORT_ID_COUNT, ShortIdRegistry } from '../../../../mesh/topology/short-id-registry.js';
-import { fc } from '../../../support/fast-check.js';
-import { seededRandom } from '../../../support/topology.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { SHORT_ID_COUNT, ShortIdRegistry } from '../../../../mesh/topology/short-id-registry.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { seededRandom } from '../../../support/topology.ts';
 
 const [A, B, C] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 

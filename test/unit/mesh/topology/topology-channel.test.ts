@@ -1,12 +1,12 @@
 /** Tests outgoing topology gossip: merging, message size limits and memory use. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.js';
-import { type PeerName, UNKNOWN_PEER } from '../../../../lib/core/peer-name.js';
-import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.js';
-import { PeerTable } from '../../../../mesh/topology/peer-table.js';
-import { TopologyChannel } from '../../../../mesh/topology/topology-channel.js';
-import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.js';
+import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../../../lib/core/peer-name.ts';
+import { encodeTopology } from '../../../../mesh/topology/legacy-topology-codec.ts';
+import { PeerTable } from '../../../../mesh/topology/peer-table.ts';
+import { TopologyChannel } from '../../../../mesh/topology/topology-channel.ts';
+import { comparable, entry, link, linkMap, seededRandom } from '../../../support/topology.ts';
 
 const self = { name: 1 as PeerName, nickname: 'self', uid: 1n, shortId: null };
 

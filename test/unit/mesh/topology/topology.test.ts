@@ -1,9 +1,9 @@
 /** Tests when changes to local links are announced to neighbours. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { TOPOLOGY_ANNOUNCEMENT_DELAY_MS, Topology } from '../../../../mesh/topology/topology.js';
-import { seededRandom } from '../../../support/topology.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { TOPOLOGY_ANNOUNCEMENT_DELAY_MS, Topology } from '../../../../mesh/topology/topology.ts';
+import { seededRandom } from '../../../support/topology.ts';
 
 const SELF = 1 as PeerName;
 const NEIGHBOUR = 2 as PeerName;

@@ -3,43 +3,43 @@
  *
  *   home, the admin: db      server: web      cabin: app, and the gateway to the LAN of nas
  */
-import type { CommandContext as CliContext } from '../../../../cli/command-interface.js';
-import { arrangeGrants } from '../../../../cli/compose-grants.js';
-import type { ComposeProject } from '../../../../cli/io/compose-project.js';
-import { HostNameGuard } from '../../../../dns/host-name-guard.js';
-import { DnsNameTable } from '../../../../dns/name-table.js';
-import type { AddressGuardTable } from '../../../../fastdp/address-guard.js';
-import { PublishedPortRules } from '../../../../features/access/commands/published-port-rules.js';
-import { RuleCommands } from '../../../../features/access/commands/rule-commands.js';
-import type { WithDns } from '../../../../features/access/context.js';
-import { Enforcement } from '../../../../features/access/enforcement.js';
-import type { CommandContext } from '../../../../features/access/explain/known-targets.js';
-import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
-import { AdminGate } from '../../../../features/access/guards/admin-gate.js';
-import { GrantService } from '../../../../features/access/guards/grant-service.js';
-import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.js';
-import { formatAllowRule } from '../../../../features/access/rules/rule.js';
-import { RuleSource } from '../../../../features/access/rules/rule-source.js';
-import { listPlacedNames } from '../../../../features/docker/placements/index.js';
-import { PlacementBook } from '../../../../features/docker/placements/placement-book.js';
-import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
-import { listNonClients, type MemberContext } from '../../../../features/publications/context.js';
-import { PublicationCommands } from '../../../../features/publications/publication-commands.js';
-import { PublicationList } from '../../../../features/publications/publication-list.js';
-import { verdictOf } from '../../../../features/publications/verdict.js';
-import type { RouterStatusReport } from '../../../../lib/api/status-report.js';
+import type { CommandContext as CliContext } from '../../../../cli/command-interface.ts';
+import { arrangeGrants } from '../../../../cli/compose-grants.ts';
+import type { ComposeProject } from '../../../../cli/io/compose-project.ts';
+import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
+import type { AddressGuardTable } from '../../../../fastdp/address-guard.ts';
+import { PublishedPortRules } from '../../../../features/access/commands/published-port-rules.ts';
+import { RuleCommands } from '../../../../features/access/commands/rule-commands.ts';
+import type { WithDns } from '../../../../features/access/context.ts';
+import { Enforcement } from '../../../../features/access/enforcement.ts';
+import type { CommandContext } from '../../../../features/access/explain/known-targets.ts';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
+import { AdminGate } from '../../../../features/access/guards/admin-gate.ts';
+import { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.ts';
+import { formatAllowRule } from '../../../../features/access/rules/rule.ts';
+import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
+import { listPlacedNames } from '../../../../features/docker/placements/index.ts';
+import { PlacementBook } from '../../../../features/docker/placements/placement-book.ts';
+import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.ts';
+import { listNonClients, type MemberContext } from '../../../../features/publications/context.ts';
+import { PublicationCommands } from '../../../../features/publications/publication-commands.ts';
+import { PublicationList } from '../../../../features/publications/publication-list.ts';
+import { verdictOf } from '../../../../features/publications/verdict.ts';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.ts';
 import {
   EXTERNAL_ADDRESS_ID,
   HOST_DNS_PSEUDO_CONTAINER_ID,
-} from '../../../../lib/core/containers.js';
-import { cidrContains, type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { fake, testContext } from '../../../support/context.js';
-import { hostKeyOf } from '../../../support/members.js';
-import { authorityOf } from '../../../support/policy-authority.js';
-import { createMember } from '../order/trust-consumers.js';
+} from '../../../../lib/core/containers.ts';
+import { cidrContains, type Ip, parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { hostKeyOf } from '../../../support/members.ts';
+import { authorityOf } from '../../../support/policy-authority.ts';
+import { createMember } from '../order/trust-consumers.ts';
 
 const HOSTS = { home: 1, server: 2, cabin: 3 } as Record<'home' | 'server' | 'cabin', PeerName>;
 const DOMAIN = 'weave.local.';

@@ -1,66 +1,66 @@
 /** The consumers of each type of host record, with generators of conflicting records. */
 
 import type { Arbitrary } from 'fast-check';
-import { LocalDnsZone } from '../../../../dns/local-zone.js';
-import type { DnsNameEntry } from '../../../../dns/name-entry.js';
-import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.js';
-import { RuleCommands } from '../../../../features/access/commands/rule-commands.js';
-import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.js';
-import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.js';
-import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.js';
-import { parseRule } from '../../../../features/access/rules/rule.js';
-import { RuleFaultExchange } from '../../../../features/access/rules/rule-faults.js';
-import { accessStateSchema } from '../../../../features/access/state.js';
-import { compileAllowTables } from '../../../../features/access/tables/compile-nft-tables.js';
-import { RttExchange } from '../../../../features/dashboard/rtt-exchange.js';
-import { findConflicts } from '../../../../features/docker/network-conflicts.js';
-import { NetworkDirectory } from '../../../../features/docker/network-directory.js';
-import { encodeNetworkEntries } from '../../../../features/docker/network-entry.js';
+import { LocalDnsZone } from '../../../../dns/local-zone.ts';
+import type { DnsNameEntry } from '../../../../dns/name-entry.ts';
+import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
+import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.ts';
+import { RuleCommands } from '../../../../features/access/commands/rule-commands.ts';
+import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
+import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.ts';
+import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.ts';
+import { parseRule } from '../../../../features/access/rules/rule.ts';
+import { RuleFaultExchange } from '../../../../features/access/rules/rule-faults.ts';
+import { accessStateSchema } from '../../../../features/access/state.ts';
+import { compileAllowTables } from '../../../../features/access/tables/compile-nft-tables.ts';
+import { RttExchange } from '../../../../features/dashboard/rtt-exchange.ts';
+import { findConflicts } from '../../../../features/docker/network-conflicts.ts';
+import { NetworkDirectory } from '../../../../features/docker/network-directory.ts';
+import { encodeNetworkEntries } from '../../../../features/docker/network-entry.ts';
 import {
   encodeProjectCopies,
   ProjectDirectory,
-} from '../../../../features/docker/placements/project-directory.js';
-import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.js';
-import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.js';
-import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.js';
-import { gatewayStateSchema } from '../../../../features/gateway/state.js';
-import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { parsePod } from '../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+} from '../../../../features/docker/placements/project-directory.ts';
+import { ExitNodeService } from '../../../../features/gateway/exit-node/exit-service.ts';
+import { RouteDirectory } from '../../../../features/gateway/lan/route-directory.ts';
+import { EMPTY_RECORD, encodeExitRecord } from '../../../../features/gateway/route-record.ts';
+import { gatewayStateSchema } from '../../../../features/gateway/state.ts';
+import { ClusterState } from '../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { parsePod } from '../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
 import {
   encodePodPortsRecord,
   PodAddressExchange,
-} from '../../../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { encodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.js';
-import { MulticastTable } from '../../../../features/multicast/multicast-table.js';
-import { verdictOf } from '../../../../features/publications/verdict.js';
-import { encodeVerdicts, VerdictBoard } from '../../../../features/publications/verdict-board.js';
-import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.js';
-import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.js';
-import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { readMulticastGroup } from '../../../../lib/core/multicast-group.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { HostEndpoints } from '../../../../mesh/pair/host-endpoints.js';
-import { encodeNatCandidates } from '../../../../mesh/pair/nat-candidates.js';
-import { SessionTable } from '../../../../mesh/peer/session-table.js';
-import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.js';
-import { HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
-import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.js';
-import { LinkCostTable } from '../../../../mesh/topology/link-costs.js';
-import { RouterInfoExchange } from '../../../../router/peers/router-info-exchange.js';
+} from '../../../../features/kubernetes/network-policy/pod-address-exchange.ts';
+import { encodeMulticastSubscriptions } from '../../../../features/multicast/group-subscriptions.ts';
+import { MulticastTable } from '../../../../features/multicast/multicast-table.ts';
+import { verdictOf } from '../../../../features/publications/verdict.ts';
+import { encodeVerdicts, VerdictBoard } from '../../../../features/publications/verdict-board.ts';
+import type { AllowRulesReport } from '../../../../lib/api/allow-and-route-endpoints.ts';
+import { ByteWriter, encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { CONTAINER_HEALTH_STATES } from '../../../../lib/core/containers.ts';
+import { type Ip, parseCidr } from '../../../../lib/core/ip.ts';
+import { readMulticastGroup } from '../../../../lib/core/multicast-group.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { HostEndpoints } from '../../../../mesh/pair/host-endpoints.ts';
+import { encodeNatCandidates } from '../../../../mesh/pair/nat-candidates.ts';
+import { SessionTable } from '../../../../mesh/peer/session-table.ts';
+import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.ts';
+import { HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.ts';
+import { TopologyVersionLimits } from '../../../../mesh/topology/entry-version-limits.ts';
+import { LinkCostTable } from '../../../../mesh/topology/link-costs.ts';
+import { RouterInfoExchange } from '../../../../router/peers/router-info-exchange.ts';
 import {
   ContainerDirectory,
   encodeContainerSummaries,
   selectReplicas,
-} from '../../../../workloads/containers/container-directory.js';
-import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
-import { testContext } from '../../../support/context.js';
-import { IDLE_RECONCILER } from '../../../support/fakes/nftables.js';
-import { fc } from '../../../support/fast-check.js';
-import { MemoryState } from '../../../support/policy-authority.js';
-import { rulesContext } from '../../../support/rules-context.js';
-import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.js';
+} from '../../../../workloads/containers/container-directory.ts';
+import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.ts';
+import { testContext } from '../../../support/context.ts';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { MemoryState } from '../../../support/policy-authority.ts';
+import { rulesContext } from '../../../support/rules-context.ts';
+import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.ts';
 
 type RecordType = keyof typeof HOST_RECORD_TYPE;
 

@@ -1,10 +1,10 @@
 /** A host that receives records through a real record store, in whichever order a test chooses. */
 import type { Arbitrary } from 'fast-check';
-import type { Env } from '../../../../lib/core/env.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { RecordStore } from '../../../../mesh/records/record-store.js';
-import { encodeSignedRecords, type SignedRecord } from '../../../../mesh/records/signed-record.js';
-import { testEnv } from '../../../support/env.js';
+import type { Env } from '../../../../lib/core/env.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { RecordStore } from '../../../../mesh/records/record-store.ts';
+import { encodeSignedRecords, type SignedRecord } from '../../../../mesh/records/signed-record.ts';
+import { testEnv } from '../../../support/env.ts';
 
 export const SELF = 1 as PeerName;
 export const PUBLISHERS = [2, 3, 4] as PeerName[];

@@ -1,35 +1,35 @@
 /** Produces trust records of each kind on two admins, and computes what a third host derives. */
 
-import { RuleSource } from '../../../../features/access/rules/rule-source.js';
-import { accessStateSchema } from '../../../../features/access/state.js';
+import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
+import { accessStateSchema } from '../../../../features/access/state.ts';
 import {
   planPlacement,
   readSignedPlacements,
-} from '../../../../features/docker/placements/signed-placements.js';
-import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.js';
-import { gatewayStateSchema } from '../../../../features/gateway/state.js';
-import { formatPublication } from '../../../../features/publications/publication.js';
-import { SigningKey } from '../../../../lib/core/crypto/host-key.js';
-import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import { Grants, hostHolder } from '../../../../mesh/members/grants.js';
-import { NetworkMembership } from '../../../../mesh/members/network-membership.js';
-import { toSerialRange } from '../../../../mesh/members/serial-ranges.js';
+} from '../../../../features/docker/placements/signed-placements.ts';
+import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.ts';
+import { gatewayStateSchema } from '../../../../features/gateway/state.ts';
+import { formatPublication } from '../../../../features/publications/publication.ts';
+import { SigningKey } from '../../../../lib/core/crypto/host-key.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
+import { Grants, hostHolder } from '../../../../mesh/members/grants.ts';
+import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
+import { toSerialRange } from '../../../../mesh/members/serial-ranges.ts';
 import {
   signTrustRecord,
   type TrustEntry,
   type TrustRecord,
-} from '../../../../mesh/members/trust-record.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
-import { testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { hostKeyOf, networkPassword } from '../../../support/members.js';
+} from '../../../../mesh/members/trust-record.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
+import { testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { hostKeyOf, networkPassword } from '../../../support/members.ts';
 import {
   authorityOf,
   listPublications,
   MemoryState,
   POLICY_PASSWORD,
-} from '../../../support/policy-authority.js';
-import { rulesContext } from '../../../support/rules-context.js';
+} from '../../../support/policy-authority.ts';
+import { rulesContext } from '../../../support/rules-context.ts';
 
 const OBSERVER = 9 as PeerName;
 const WORKERS = [5, 6] as PeerName[];

@@ -1,8 +1,8 @@
 /** Tests building flow statistics from the headers of sampled frames. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex } from '../../../../lib/core/bytes.js';
-import { FLOW_MEASUREMENT_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.js';
+import { fromHex } from '../../../../lib/core/bytes.ts';
+import { FLOW_MEASUREMENT_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.ts';
 
 const MACS = '020000000001020000000002';
 /** Headers of a 1000-byte TCP frame from 10.0.0.1:40000 to 10.0.0.2:80. */

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.js';
-import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
+import { OffloadStateTracker } from '../../../../fastdp/io/offload-state-tracker.ts';
+import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.ts';
 
 test('the router warns about an offload that failed but not about one that was disabled', () => {
   const offloads = new OffloadStateTracker(['udp-segment']);

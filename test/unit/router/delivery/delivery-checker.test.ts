@@ -1,23 +1,23 @@
 /** Tests the delivery check between simulated hosts, whose frames and messages a test can lose. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isDeliveryProbe } from '../../../../fastdp/packet/delivery-probe.js';
-import { Frame, parseFrame } from '../../../../fastdp/packet/frame.js';
+import { isDeliveryProbe } from '../../../../fastdp/packet/delivery-probe.ts';
+import { Frame, parseFrame } from '../../../../fastdp/packet/frame.ts';
 import {
   buildIcmpTooBig,
   MAX_ICMP_ERROR_FRAME_BYTES,
-} from '../../../../fastdp/packet/icmp-errors.js';
-import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.js';
-import { DecodeError } from '../../../../lib/core/errors.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/overlay-transport.js';
-import { DeliveryChecker, MAX_CHECK_MS } from '../../../../router/delivery/delivery-checker.js';
+} from '../../../../fastdp/packet/icmp-errors.ts';
+import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/overlay-transport.ts';
+import { DeliveryChecker, MAX_CHECK_MS } from '../../../../router/delivery/delivery-checker.ts';
 import {
   buildProbe,
   type CapturedProbe,
   parseProbe,
-} from '../../../../router/delivery/probe-frames.js';
-import { SeededRandom } from '../../../sim/world/seeded-random.js';
+} from '../../../../router/delivery/probe-frames.ts';
+import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 const MTU = 1376;
 const A = 1 as PeerName;

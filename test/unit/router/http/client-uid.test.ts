@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { Scope } from '../../../../lib/core/scope.js';
-import { lookUpClientUid } from '../../../../router/http/access-control.js';
-import { createRouterHttpApi } from '../../../../router/http/index.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
-import type { ApiServerDeps } from '../../../../router/http/request-handler.js';
-import { ApiServer } from '../../../../router/http/server.js';
-import { testContext } from '../../../support/context.js';
-import { FakeRouter } from '../../../support/fakes/router.js';
-import { loadRouterConfig } from '../../../support/load-router-config.js';
-import { requireRealRoot, requireTool } from '../../../support/requirements.js';
-import { run } from '../../../support/shell.js';
-import { waitFor } from '../../../support/wait.js';
+import { type Logger, silentLogger } from '../../../../lib/core/log.ts';
+import { Scope } from '../../../../lib/core/scope.ts';
+import { lookUpClientUid } from '../../../../router/http/access-control.ts';
+import { createRouterHttpApi } from '../../../../router/http/index.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
+import type { ApiServerDeps } from '../../../../router/http/request-handler.ts';
+import { ApiServer } from '../../../../router/http/server.ts';
+import { testContext } from '../../../support/context.ts';
+import { FakeRouter } from '../../../support/fakes/router.ts';
+import { loadRouterConfig } from '../../../support/load-router-config.ts';
+import { requireRealRoot, requireTool } from '../../../support/requirements.ts';
+import { run } from '../../../support/shell.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const off = { status: null, metrics: null, socketPath: null };
 // Without its environment, the process does not try to write into root's coverage directory.

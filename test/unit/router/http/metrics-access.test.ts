@@ -1,13 +1,13 @@
 /** Tests which clients may read the metrics. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { createMetricsClientFilter } from '../../../../router/http/metrics-access.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
-import { ApiServer } from '../../../../router/http/server.js';
-import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { fake } from '../../../support/context.js';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { createMetricsClientFilter } from '../../../../router/http/metrics-access.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
+import { ApiServer } from '../../../../router/http/server.ts';
+import type { RouterConfig } from '../../../../router/options/router-config.ts';
+import { fake } from '../../../support/context.ts';
 
 const NODE = '198.51.100.2';
 const ipam = { universe: parseCidr('198.18.0.0/16'), ipv6Range: parseCidr('2001:db8:1::/96') };

@@ -8,18 +8,18 @@ import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createHttpTransport } from '../../../../lib/api/io/http-transport.js';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
+import { createHttpTransport } from '../../../../lib/api/io/http-transport.ts';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
 import {
   createApiHandler,
   selectRoutesForListener,
-} from '../../../../router/http/request-handler.js';
-import { ApiServer } from '../../../../router/http/server.js';
-import { FakeRouter } from '../../../support/fakes/router.js';
-import { type InjectedRequest, inject } from '../../../support/inject.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../router/http/request-handler.ts';
+import { ApiServer } from '../../../../router/http/server.ts';
+import { FakeRouter } from '../../../support/fakes/router.ts';
+import { type InjectedRequest, inject } from '../../../support/inject.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Call {
   readonly method: 'GET' | 'POST' | 'PUT' | 'DELETE';

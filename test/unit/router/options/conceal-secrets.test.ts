@@ -5,9 +5,9 @@ import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { movePasswordToEnvironment } from '../../../../router/options/conceal-secrets.js';
+import { movePasswordToEnvironment } from '../../../../router/options/conceal-secrets.ts';
 
-const CHILD = fileURLToPath(new URL('../../../support/conceal-child.js', import.meta.url));
+const CHILD = fileURLToPath(new URL('../../../support/conceal-child.ts', import.meta.url));
 
 async function inspectChild(args: readonly string[], env: Record<string, string>) {
   const child = spawn(process.execPath, [CHILD, ...args], {

@@ -7,10 +7,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MANIFEST_ENV_VARIABLES_BY_OPTION } from '../../../../features/kubernetes/options.js';
-import type { FileReader } from '../../../../router/options/load-password.js';
-import { type OptionName, optionSpecs } from '../../../../router/options/option-table.js';
-import { parseStartupAction } from '../../../../router/options/router-config.js';
+import { MANIFEST_ENV_VARIABLES_BY_OPTION } from '../../../../features/kubernetes/options.ts';
+import type { FileReader } from '../../../../router/options/load-password.ts';
+import { type OptionName, optionSpecs } from '../../../../router/options/option-table.ts';
+import { parseStartupAction } from '../../../../router/options/router-config.ts';
 
 const LONG_PATH = `/${'x'.repeat(5000)}`;
 const LONG_SOCKET = `/run/${'x'.repeat(120)}`;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
-import { isWeakPassword } from '../../../../router/options/password-strength.js';
+import { isWeakPassword } from '../../../../router/options/password-strength.ts';
 
 test('classifies short, repetitive and human-chosen passwords as weak', () => {
   for (const password of [

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { readLocalFile } from '../../../../router/options/read-local-file.js';
+import { readLocalFile } from '../../../../router/options/read-local-file.ts';
 
 test('a password file that is a dangling symlink causes an error instead of being treated as absent', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-files-'));

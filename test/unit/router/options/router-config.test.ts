@@ -5,20 +5,20 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
-import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/host-resource-names.js';
-import { decodeUtf8 } from '../../../../lib/core/bytes.js';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.js';
-import { type FileReader, redactArguments } from '../../../../router/options/load-password.js';
-import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.js';
+import { DEFAULT_PASSWORD_PATH } from '../../../../lib/api/host-resource-names.ts';
+import { decodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { formatPeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { LEGACY_VARIABLES } from '../../../../router/options/legacy-env-variables.ts';
+import { type FileReader, redactArguments } from '../../../../router/options/load-password.ts';
+import { dashesOf, unsupportedOptions } from '../../../../router/options/option-table.ts';
 import {
   type LoadedConfig,
   parseStartupAction,
   type StartupAction,
-} from '../../../../router/options/router-config.js';
-import { formatHandshakeSettings } from '../../../../router/peers/mesh-settings.js';
-import { fc } from '../../../support/fast-check.js';
+} from '../../../../router/options/router-config.ts';
+import { formatHandshakeSettings } from '../../../../router/peers/mesh-settings.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const YAML = '/etc/weave/weave.yaml';
 

@@ -1,8 +1,8 @@
 /** Tests that `weave launch` updates the config file while preserving its comments and layout. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseConfigFileSettings } from '../../../../router/options/option-sources.js';
-import { parseStartupAction } from '../../../../router/options/router-config.js';
+import { parseConfigFileSettings } from '../../../../router/options/option-sources.ts';
+import { parseStartupAction } from '../../../../router/options/router-config.ts';
 
 const FILE = `# Our routers
 password-file: /etc/weave/password # also for the backup

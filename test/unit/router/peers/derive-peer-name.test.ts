@@ -1,11 +1,11 @@
 /** Tests deriving peer names from system IDs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { formatPeerName } from '../../../../lib/core/peer-name.js';
-import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/choose-peer-name.js';
-import { systemIdsOf } from '../../../support/system-ids.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { formatPeerName } from '../../../../lib/core/peer-name.ts';
+import { derivePeerName, peerNameFromSystemId } from '../../../../router/peers/choose-peer-name.ts';
+import { systemIdsOf } from '../../../support/system-ids.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 test('derives the same peer name from the system ID as Weave Net 2', () => {
   const vectors = loadVectors<{ from_system_id: { name: string; system_id: string }[] }>(

@@ -4,15 +4,15 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { decodeUtf8 } from '../../../../lib/core/bytes.js';
+import { decodeUtf8 } from '../../../../lib/core/bytes.ts';
 import {
   isGuessablePsk,
   parseNetworkPassword,
-} from '../../../../lib/core/crypto/network-password.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import type { LoadedConfig } from '../../../../router/options/router-config.js';
-import { ensureNetworkPassword } from '../../../../router/peers/ensure-network-password.js';
-import { fake } from '../../../support/context.js';
+} from '../../../../lib/core/crypto/network-password.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import type { LoadedConfig } from '../../../../router/options/router-config.ts';
+import { ensureNetworkPassword } from '../../../../router/peers/ensure-network-password.ts';
+import { fake } from '../../../support/context.ts';
 
 test('an empty password file is filled with a generated password unless the host has peers or is a member', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-password-'));

@@ -5,7 +5,7 @@ import {
   MACHINE_POLL_INTERVAL_MS,
   MachineBinding,
   type MachineFingerprint,
-} from '../../../../router/peers/clone-detection.js';
+} from '../../../../router/peers/clone-detection.ts';
 
 const MACHINE = { machineId: 'id', hardwareUuid: 'uuid', nics: ['a', 'b'] };
 

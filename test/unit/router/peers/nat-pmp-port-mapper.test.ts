@@ -7,7 +7,7 @@ import {
   mapPort,
   type PortMapping,
   parseResponse,
-} from '../../../../router/peers/nat-pmp-port-mapper.js';
+} from '../../../../router/peers/nat-pmp-port-mapper.ts';
 
 const PORT = 6783;
 

@@ -4,9 +4,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { HostNetworkChangeWatcher } from '../../../../router/peers/network-change-watcher.js';
-import { fake } from '../../../support/context.js';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { HostNetworkChangeWatcher } from '../../../../router/peers/network-change-watcher.ts';
+import { fake } from '../../../support/context.ts';
 
 /** Number of polls needed to get past the hold-down period after a change. */
 const ROUNDS = 3;

@@ -1,11 +1,11 @@
 /** Tests the network settings that are sent to a joining host. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.js';
-import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { collectNetworkOptions } from '../../../../router/peers/mesh-settings.js';
-import { fake } from '../../../support/context.js';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.ts';
+import type { RouterConfig } from '../../../../router/options/router-config.ts';
+import { collectNetworkOptions } from '../../../../router/peers/mesh-settings.ts';
+import { fake } from '../../../support/context.ts';
 
 test('the IPv6 range is sent to a joining host only if it differs from the default', () => {
   const range = parseCidr('10.40.0.0/16');

@@ -1,16 +1,16 @@
 /** Tests which connection targets the router saves, and how long it waits for its peers. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { TcpTransport } from '../../../../mesh/io/tcp-transport.js';
-import { PeerCommands } from '../../../../router/peers/peer-commands.js';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { TcpTransport } from '../../../../mesh/io/tcp-transport.ts';
+import { PeerCommands } from '../../../../router/peers/peer-commands.ts';
 import {
   PeerConnectionService,
   type PeersContext,
-} from '../../../../router/peers/peer-connection-service.js';
-import { EMPTY_STATE, type RouterState } from '../../../../router/state/state-store.js';
-import { fake, testContext } from '../../../support/context.js';
+} from '../../../../router/peers/peer-connection-service.ts';
+import { EMPTY_STATE, type RouterState } from '../../../../router/state/state-store.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 /** Creates a service whose configured peers, host2 and host3, never resolve. */
 function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host2', 'host3']) {

@@ -1,11 +1,11 @@
 /** Tests retrying connection targets whose names do not resolve at startup. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.js';
-import { PeerHostnameResolver } from '../../../../router/peers/peer-hostname-resolver.js';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.ts';
+import { PeerHostnameResolver } from '../../../../router/peers/peer-hostname-resolver.ts';
 
 /** Lets pending promises settle without advancing the clock. */
 async function settle(): Promise<void> {

@@ -1,10 +1,10 @@
 /** Tests which hosts the liveness check probes, and the RTTs that it reports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.js';
-import type { Mesh } from '../../../../mesh/mesh.js';
-import { PeerLivenessChecker } from '../../../../router/peers/peer-liveness-checker.js';
-import { fake } from '../../../support/context.js';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
+import type { Mesh } from '../../../../mesh/mesh.ts';
+import { PeerLivenessChecker } from '../../../../router/peers/peer-liveness-checker.ts';
+import { fake } from '../../../support/context.ts';
 
 type Channel = Parameters<Mesh['registerChannel']>[0];
 

@@ -4,10 +4,10 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, writeFileSync } 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { StateFileName } from '../../../../lib/api/host-resource-names.js';
-import { persistRecords } from '../../../../router/peers/persist-records.js';
-import { fake, testContext } from '../../../support/context.js';
-import { waitFor } from '../../../support/wait.js';
+import { StateFileName } from '../../../../lib/api/host-resource-names.ts';
+import { persistRecords } from '../../../../router/peers/persist-records.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 function createDirectory(t: TestContext) {
   const directory = mkdtempSync(join(tmpdir(), 'records-'));

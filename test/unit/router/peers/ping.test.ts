@@ -1,9 +1,9 @@
 /** Tests the handler of `GET /ping`. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.js';
-import { pingTarget } from '../../../../router/peers/ping.js';
-import { fake, testContext } from '../../../support/context.js';
+import type { SleeveTransport } from '../../../../fastdp/io/sleeve-transport.ts';
+import { pingTarget } from '../../../../router/peers/ping.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 test('an IPv6 address is refused instead of being reported as silent', async () => {
   const context = {

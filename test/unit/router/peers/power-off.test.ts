@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { isPoweringOff } from '../../../../router/peers/power-off.js';
+import { isPoweringOff } from '../../../../router/peers/power-off.ts';
 
 test('only a power-off or a halt counts as shutting down permanently', async (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'weave-systemctl-'));

@@ -1,15 +1,15 @@
 /** Tests choosing the peer name and the connection targets at startup. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import {
   choosePeerName,
   type PeerNameInput,
   peerNameFromSystemId,
-} from '../../../../router/peers/choose-peer-name.js';
-import { chooseInitialPeers } from '../../../../router/peers/mesh-settings.js';
-import { systemIdsOf } from '../../../support/system-ids.js';
-import { seededRandom } from '../../../support/topology.js';
+} from '../../../../router/peers/choose-peer-name.ts';
+import { chooseInitialPeers } from '../../../../router/peers/mesh-settings.ts';
+import { systemIdsOf } from '../../../support/system-ids.ts';
+import { seededRandom } from '../../../support/topology.ts';
 
 const ids = systemIdsOf('0123456789abcdef\n', '');
 const all: PeerNameInput = {

@@ -4,8 +4,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { VmCloneDetector } from '../../../../router/peers/clone-detection.js';
-import { testContext } from '../../../support/context.js';
+import { VmCloneDetector } from '../../../../router/peers/clone-detection.ts';
+import { testContext } from '../../../support/context.ts';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;

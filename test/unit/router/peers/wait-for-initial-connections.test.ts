@@ -1,8 +1,8 @@
 /** Tests how long startup waits for the first peer connections. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
-import { waitForInitialConnections } from '../../../../router/peers/peer-connection-service.js';
+import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.ts';
+import { waitForInitialConnections } from '../../../../router/peers/peer-connection-service.ts';
 
 function meshIn(states: readonly ConnectionStatus['state'][]) {
   let asked = 0;

@@ -2,13 +2,13 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.js';
-import { ConfigReloader } from '../../../../router/process/config-reloader.js';
-import { newHealth } from '../../../support/env.js';
-import { loadRouterConfig } from '../../../support/load-router-config.js';
-import { problemLines } from '../../../support/problems.js';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { LoadedConfig, StartupAction } from '../../../../router/options/router-config.ts';
+import { ConfigReloader } from '../../../../router/process/config-reloader.ts';
+import { newHealth } from '../../../support/env.ts';
+import { loadRouterConfig } from '../../../support/load-router-config.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 const STARTED: LoadedConfig = {
   config: loadRouterConfig([]).config,

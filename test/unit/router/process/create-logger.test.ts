@@ -4,7 +4,7 @@ import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
-import { createLogger, type LogOptions } from '../../../../router/process/create-logger.js';
+import { createLogger, type LogOptions } from '../../../../router/process/create-logger.ts';
 
 const WALL = new Date(2022, 3, 6, 12, 30, 0, 123).getTime();
 

@@ -4,8 +4,8 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { StateFileName } from '../../../../lib/api/host-resource-names.js';
-import { ExitReasonRecorder } from '../../../../router/process/exit-reason-recorder.js';
+import { StateFileName } from '../../../../lib/api/host-resource-names.ts';
+import { ExitReasonRecorder } from '../../../../router/process/exit-reason-recorder.ts';
 
 test('the router does not crash if it cannot write its exit reason to disk', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'fault-'));

@@ -4,7 +4,7 @@ import { once } from 'node:events';
 import { test } from 'node:test';
 import { getHeapSpaceStatistics } from 'node:v8';
 import { Worker } from 'node:worker_threads';
-import { applyMemorySettings } from '../../../../router/process/memory-settings.js';
+import { applyMemorySettings } from '../../../../router/process/memory-settings.ts';
 
 const youngGenerationBytes = (): number =>
   getHeapSpaceStatistics().find(({ space_name }) => space_name === 'new_space')?.space_size ?? NaN;

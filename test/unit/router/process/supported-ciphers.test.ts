@@ -1,9 +1,9 @@
 /** Tests how the CPU and the installed libraries decide a host's ciphers. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { hasAesGcmInstructions, readCpuFeatures } from '../../../../lib/sys/crypto/cpu-features.js';
-import { CHACHA, CIPHERS, selectCommonCipher } from '../../../../mesh/peer/negotiate-cipher.js';
-import { rankSupportedCiphers } from '../../../../router/process/supported-ciphers.js';
+import { hasAesGcmInstructions, readCpuFeatures } from '../../../../lib/sys/crypto/cpu-features.ts';
+import { CHACHA, CIPHERS, selectCommonCipher } from '../../../../mesh/peer/negotiate-cipher.ts';
+import { rankSupportedCiphers } from '../../../../router/process/supported-ciphers.ts';
 
 test('an unavailable AEGIS cipher is skipped, or causes an error if it is the only configured cipher', () => {
   assert.deepEqual(rankSupportedCiphers(CIPHERS, true, true), CIPHERS);

@@ -1,9 +1,9 @@
 /** Tests readiness and watchdog notifications to systemd. */
 import assert from 'node:assert/strict';
 import { mock, test } from 'node:test';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { SystemdNotifier } from '../../../../router/process/systemd-notifier.js';
-import { testContext } from '../../../support/context.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { SystemdNotifier } from '../../../../router/process/systemd-notifier.ts';
+import { testContext } from '../../../support/context.ts';
 
 test('systemd notifications are skipped if no socket is configured, and a missing socket causes only a warning', () => {
   const warnings: string[] = [];

@@ -2,21 +2,21 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseMac } from '../../../../lib/core/mac.js';
-import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.js';
-import { fixByCommand } from '../../../../lib/core/problem.js';
-import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
-import type { LinkStatus } from '../../../../lib/core/protocol-status.js';
-import { stringifyReportJson } from '../../../../lib/core/report-json.js';
-import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.js';
-import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.js';
-import { buildReport } from '../../../../router/report/build-report.js';
-import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
-import { findSources } from '../../../../scripts/reference/sources.js';
-import { newHealth } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
-import { type ServedReport, serve } from '../../../support/served-report.js';
-import { loadVectors, projectRoot } from '../../../support/vectors.js';
+import { parseMac } from '../../../../lib/core/mac.ts';
+import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { fixByCommand } from '../../../../lib/core/problem.ts';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
+import type { LinkStatus } from '../../../../lib/core/protocol-status.ts';
+import { stringifyReportJson } from '../../../../lib/core/report-json.ts';
+import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.ts';
+import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.ts';
+import { buildReport } from '../../../../router/report/build-report.ts';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.ts';
+import { findSources } from '../../../../scripts/reference/sources.ts';
+import { newHealth } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
+import { type ServedReport, serve } from '../../../support/served-report.ts';
+import { loadVectors, projectRoot } from '../../../support/vectors.ts';
 import {
   connection,
   dataPlane,
@@ -25,7 +25,7 @@ import {
   mesh,
   renderSampleMetrics,
   sampleReportInput,
-} from './report-rig.js';
+} from './report-rig.ts';
 
 const line = (changed: Partial<ConnectionStatus>, encryption = true): string | undefined => {
   const status = mesh({ connections: [connection(changed)], encryption });

@@ -1,16 +1,16 @@
 /** Tests the router's readiness and liveness checks. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   ConnectionStatus,
   PeerStatus,
   ReportedConnectionState,
-} from '../../../../mesh/mesh-status-types.js';
-import type { HealthSources } from '../../../../router/report/health-probe-handler.js';
-import { HealthProbeHandler } from '../../../../router/report/health-probe-handler.js';
-import { fake, testContext } from '../../../support/context.js';
+} from '../../../../mesh/mesh-status-types.ts';
+import type { HealthSources } from '../../../../router/report/health-probe-handler.ts';
+import { HealthProbeHandler } from '../../../../router/report/health-probe-handler.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 const SELF = parsePeerName('7a:00:00:00:00:01');
 const OTHER = parsePeerName('7a:00:00:00:00:02');

@@ -1,8 +1,8 @@
 /** Tests that large outputs are produced in pieces, between which the event loop runs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { splitReportJson } from '../../../../lib/core/report-json.js';
-import { mapInTimeSlices } from '../../../../router/report/map-in-time-slices.js';
+import { splitReportJson } from '../../../../lib/core/report-json.ts';
+import { mapInTimeSlices } from '../../../../router/report/map-in-time-slices.ts';
 
 test('mapInTimeSlices yields to the event loop when processing an item takes too long', async () => {
   let hasRun = false;

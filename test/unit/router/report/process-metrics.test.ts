@@ -1,8 +1,8 @@
 /** Tests the event loop delay metric. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { TICK_MS } from '../../../../lib/core/io/periodic-task.js';
-import { startEventLoopDelayGauge } from '../../../../router/report/metrics.js';
+import { TICK_MS } from '../../../../lib/core/io/periodic-task.ts';
+import { startEventLoopDelayGauge } from '../../../../router/report/metrics.ts';
 
 test('the event loop delay is the lateness of the shared timer since the last scrape', async (t) => {
   t.mock.timers.enable({ apis: ['setInterval'] });

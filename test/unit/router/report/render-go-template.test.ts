@@ -1,10 +1,10 @@
 /** Tests `weave report -f` templates, including malicious ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../lib/core/report-json.js';
-import { renderReportTemplate } from '../../../../router/report/render-go-template.js';
-import { fc } from '../../../support/fast-check.js';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { preserveEmptyJsonArrays, toSortedDictionary } from '../../../../lib/core/report-json.ts';
+import { renderReportTemplate } from '../../../../router/report/render-go-template.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 const MAX_CHARS = 16 * 1024 * 1024;
 const report = {

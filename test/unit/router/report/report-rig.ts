@@ -1,16 +1,16 @@
 /** Sample mesh and data plane status for the report tests. */
 
-import { parseMac } from '../../../../lib/core/mac.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { OPERATION_FAILED } from '../../../../lib/core/problems.js';
-import type { DataPlaneStatus } from '../../../../lib/core/protocol-status.js';
-import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.js';
-import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.js';
-import { registerPeerMetrics } from '../../../../router/peers/metrics.js';
-import { buildReport, type ReportInput } from '../../../../router/report/build-report.js';
-import { RouterMetrics } from '../../../../router/report/metrics.js';
-import { failingLogger } from '../../../support/metrics.js';
-import type { ServedReport } from '../../../support/served-report.js';
+import { parseMac } from '../../../../lib/core/mac.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
+import type { DataPlaneStatus } from '../../../../lib/core/protocol-status.ts';
+import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.ts';
+import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.ts';
+import { registerPeerMetrics } from '../../../../router/peers/metrics.ts';
+import { buildReport, type ReportInput } from '../../../../router/report/build-report.ts';
+import { RouterMetrics } from '../../../../router/report/metrics.ts';
+import { failingLogger } from '../../../support/metrics.ts';
+import type { ServedReport } from '../../../support/served-report.ts';
 
 export const HOST1_PEER = parsePeerName('82:00:00:00:00:01');
 export const HOST2_PEER = parsePeerName('82:00:00:00:00:02');

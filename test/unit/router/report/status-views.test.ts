@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.js';
-import { emptyReport } from '../../../support/fakes/reporter.js';
-import { listOwners, type ServedReport } from '../../../support/served-report.js';
-import { loadVectors } from '../../../support/vectors.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.ts';
+import { emptyReport } from '../../../support/fakes/reporter.ts';
+import { listOwners, type ServedReport } from '../../../support/served-report.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Case {
   readonly title: string;

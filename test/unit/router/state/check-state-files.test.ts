@@ -8,33 +8,33 @@ import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { createIdentityFile } from '../../../../features/kubernetes/node/network-identity.js';
-import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.js';
-import { PodRange } from '../../../../features/kubernetes/node/pod-range.js';
-import { JoinService } from '../../../../features/membership/join-service.js';
-import { MembershipStore } from '../../../../features/membership/membership-store.js';
-import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
-import { StateFileName } from '../../../../lib/api/host-resource-names.js';
-import { saveJoinHistory, savePendingJoin } from '../../../../lib/api/join/io/join-files.js';
-import { encodeUtf8 } from '../../../../lib/core/bytes.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { STATE_VERSION } from '../../../../lib/core/io/durable-file.js';
-import { JournalFile } from '../../../../lib/core/io/journal-file.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { silentLogger as log } from '../../../../lib/core/log.js';
-import { peerNameFromNumber } from '../../../../lib/core/peer-name.js';
-import { systemRandom as random } from '../../../../lib/sys/random.js';
-import { persistRecords } from '../../../../router/peers/persist-records.js';
+import { createIdentityFile } from '../../../../features/kubernetes/node/network-identity.ts';
+import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.ts';
+import { PodRange } from '../../../../features/kubernetes/node/pod-range.ts';
+import { JoinService } from '../../../../features/membership/join-service.ts';
+import { MembershipStore } from '../../../../features/membership/membership-store.ts';
+import type { IpamSnapshot } from '../../../../ipam/allocator-types.ts';
+import { StateFileName } from '../../../../lib/api/host-resource-names.ts';
+import { saveJoinHistory, savePendingJoin } from '../../../../lib/api/join/io/join-files.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { STATE_VERSION } from '../../../../lib/core/io/durable-file.ts';
+import { JournalFile } from '../../../../lib/core/io/journal-file.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { silentLogger as log } from '../../../../lib/core/log.ts';
+import { peerNameFromNumber } from '../../../../lib/core/peer-name.ts';
+import { systemRandom as random } from '../../../../lib/sys/random.ts';
+import { persistRecords } from '../../../../router/peers/persist-records.ts';
 import {
   checkStateFiles,
   findDamagedStateFiles,
   recordDeletedState,
-} from '../../../../router/state/check-state-files.js';
-import { StateStore } from '../../../../router/state/state-store.js';
-import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
-import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { fake, testContext } from '../../../support/context.js';
-import { newHealth, testEnv } from '../../../support/env.js';
+} from '../../../../router/state/check-state-files.ts';
+import { StateStore } from '../../../../router/state/state-store.ts';
+import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.ts';
+import { WorkloadStore } from '../../../../workloads/registry/workload-store.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
 
 type FileKind = keyof typeof StateFileName;
 /** State files that have no schema version, with the reason why they need none. */

@@ -5,12 +5,12 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, relative } from 'node:path';
 import { test } from 'node:test';
-import { DEFAULT_DB_PREFIX, StateFileName } from '../../../../lib/api/host-resource-names.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { RouterConfig } from '../../../../router/options/router-config.js';
-import { describeStartFailure } from '../../../../router/process/describe-start-failure.js';
-import { checkStateFiles } from '../../../../router/state/check-state-files.js';
-import { formatResetCommand } from '../../../../router/state/format-reset-command.js';
+import { DEFAULT_DB_PREFIX, StateFileName } from '../../../../lib/api/host-resource-names.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { RouterConfig } from '../../../../router/options/router-config.ts';
+import { describeStartFailure } from '../../../../router/process/describe-start-failure.ts';
+import { checkStateFiles } from '../../../../router/state/check-state-files.ts';
+import { formatResetCommand } from '../../../../router/state/format-reset-command.ts';
 
 test('the reset command deletes the state under any --db-prefix, and nothing else', (t) => {
   assert.equal(formatResetCommand(DEFAULT_DB_PREFIX), 'weave reset --force');

@@ -5,10 +5,10 @@ import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { StateStore } from '../../../../router/state/state-store.js';
-import { newHealth } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { type Logger, silentLogger } from '../../../../lib/core/log.ts';
+import { StateStore } from '../../../../router/state/state-store.ts';
+import { newHealth } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 function makeStore(
   t: TestContext,

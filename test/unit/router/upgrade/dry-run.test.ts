@@ -6,10 +6,10 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { requireNetns } from '../../../support/requirements.js';
-import { waitFor } from '../../../support/wait.js';
+import { requireNetns } from '../../../support/requirements.ts';
+import { waitFor } from '../../../support/wait.ts';
 
-const MAIN = join(import.meta.dirname, '../../../../router/main.js');
+const MAIN = join(import.meta.dirname, '../../../../router/main.ts');
 const LIMIT_MS = 60_000;
 
 test('a dry-run router exits when the IPC channel to its parent closes', async (t) => {

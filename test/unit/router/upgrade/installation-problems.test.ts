@@ -4,11 +4,11 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { readServiceUnit, type ServiceUnit } from '../../../../lib/api/io/service-unit.js';
+import { readServiceUnit, type ServiceUnit } from '../../../../lib/api/io/service-unit.ts';
 import {
   assessInstallation,
   type InstallationFacts,
-} from '../../../../router/upgrade/installation-problems.js';
+} from '../../../../router/upgrade/installation-problems.ts';
 
 const unit = (state: ServiceUnit['state']): ServiceUnit => ({
   state,

@@ -7,8 +7,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { Linger, LingeringRouter } from '../../../../router/upgrade/lingering-router.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { Linger, LingeringRouter } from '../../../../router/upgrade/lingering-router.ts';
 
 const LONG_LIMIT_MS = 60_000;
 const SHORT_LIMIT_MS = 300;

@@ -4,9 +4,9 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { SuccessorProcess } from '../../../../router/upgrade/successor-process.js';
-import { waitFor } from '../../../support/wait.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { SuccessorProcess } from '../../../../router/upgrade/successor-process.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const DEADLINE_MS = 10_000;
 

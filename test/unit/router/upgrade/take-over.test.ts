@@ -5,16 +5,16 @@ import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { StateLock } from '../../../../host/state-lock.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import type { Env } from '../../../../lib/core/env.js';
-import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.js';
+import { StateLock } from '../../../../host/state-lock.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import type { Env } from '../../../../lib/core/env.ts';
+import type { HandshakeProbeResult } from '../../../../mesh/io/handshake-probe.ts';
 import {
   RouterTakeOver,
   type RouterTakeOverOptions,
   type TakeOverChecks,
-} from '../../../../router/upgrade/take-over.js';
-import { testEnv } from '../../../support/env.js';
+} from '../../../../router/upgrade/take-over.ts';
+import { testEnv } from '../../../support/env.ts';
 
 const deps = {
   env: testEnv(),

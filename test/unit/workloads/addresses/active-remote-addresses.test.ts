@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseSocketTable } from '../../../../lib/core/io/socket-table.js';
+import { parseSocketTable } from '../../../../lib/core/io/socket-table.ts';
 
-import { listActiveRemoteAddresses } from '../../../../workloads/host-address-assigner.js';
+import { listActiveRemoteAddresses } from '../../../../workloads/host-address-assigner.ts';
 
 const HEAD = '  sl  local_address rem_address   st tx_queue rx_queue\n';
 const REST = '00000000:00000000 00:00000000 00000000     0        0 1234';

@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Cidr, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { AddressAssigner } from '../../../../workloads/addresses/address-assigner.js';
-import { testContext } from '../../../support/context.js';
+import { type Cidr, parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { AddressAssigner } from '../../../../workloads/addresses/address-assigner.ts';
+import { testContext } from '../../../support/context.ts';
 
 test('a workload keeps its interface when one address is attached while another is detached', async () => {
   let present = ['10.2.1.1/24'];

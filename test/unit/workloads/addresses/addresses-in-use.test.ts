@@ -2,18 +2,18 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { IpamSnapshot } from '../../../../ipam/allocator-types.js';
-import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import type { Mac } from '../../../../lib/core/mac.js';
-import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
+import type { IpamSnapshot } from '../../../../ipam/allocator-types.ts';
+import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
+import { formatIpv4, fromNumericIpv4Cidr, toIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
 import {
   findConfiguredAddresses,
   findExistingAllocations,
   getStoredAddressOwners,
   type HostAddressInspector,
-} from '../../../../workloads/addresses/addresses-in-use.js';
-import { fake } from '../../../support/context.js';
+} from '../../../../workloads/addresses/addresses-in-use.ts';
+import { fake } from '../../../support/context.ts';
 
 type Workload = readonly [ident: string, portName: string, cidrs: readonly string[]];
 

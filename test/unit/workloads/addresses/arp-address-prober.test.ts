@@ -5,18 +5,18 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Scheduler } from '../../../../lib/core/io/scheduler.js';
-import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { Mac } from '../../../../lib/core/mac.js';
-import type { ArpReply } from '../../../../lib/sys/ethernet/arp-probe.js';
+import { Scheduler } from '../../../../lib/core/io/scheduler.ts';
+import { type Ip, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
+import type { ArpReply } from '../../../../lib/sys/ethernet/arp-probe.ts';
 import {
   ArpAddressProber,
   type ArpProbeTransport,
-} from '../../../../workloads/addresses/arp-address-prober.js';
-import { testContext } from '../../../support/context.js';
-import { newHealth, testEnv } from '../../../support/env.js';
-import { nextIp } from '../../../support/next-ip.js';
+} from '../../../../workloads/addresses/arp-address-prober.ts';
+import { testContext } from '../../../support/context.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
+import { nextIp } from '../../../support/next-ip.ts';
 
 const MAC = 0x0a0b0c0d0e0f as Mac;
 const FIRST = parseIp('10.32.0.1');

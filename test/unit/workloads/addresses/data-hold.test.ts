@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { Mesh } from '../../../../mesh/mesh.js';
-import { AddressService } from '../../../../workloads/addresses/address-service.js';
-import { fake, testContext } from '../../../support/context.js';
-import { waitFor } from '../../../support/wait.js';
+import { parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { Mesh } from '../../../../mesh/mesh.ts';
+import { AddressService } from '../../../../workloads/addresses/address-service.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 test('workload traffic stays blocked until conflicting addresses have been replaced, even if a later check finds no conflicts', async () => {
   const mesh = fake<Mesh>({

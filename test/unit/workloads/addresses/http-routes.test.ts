@@ -4,18 +4,18 @@ import { request } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
 import {
   createApiHandler,
   selectRoutesForListener,
-} from '../../../../router/http/request-handler.js';
-import { ApiServer } from '../../../../router/http/server.js';
-import { FakeIpam } from '../../../support/fakes/ipam.js';
-import { FakeRouter } from '../../../support/fakes/router.js';
-import { type InjectedRequest, inject } from '../../../support/inject.js';
-import { waitFor } from '../../../support/wait.js';
+} from '../../../../router/http/request-handler.ts';
+import { ApiServer } from '../../../../router/http/server.ts';
+import { FakeIpam } from '../../../support/fakes/ipam.ts';
+import { FakeRouter } from '../../../support/fakes/router.ts';
+import { type InjectedRequest, inject } from '../../../support/inject.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 function api() {
   const control = new FakeRouter();

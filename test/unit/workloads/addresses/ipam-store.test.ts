@@ -15,11 +15,11 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.js';
-import { JournalFile } from '../../../../lib/core/io/journal-file.js';
-import { type Logger, silentLogger } from '../../../../lib/core/log.js';
-import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.js';
-import { fc } from '../../../support/fast-check.js';
+import type { IpamSnapshot, IpamStateDelta } from '../../../../ipam/allocator-types.ts';
+import { JournalFile } from '../../../../lib/core/io/journal-file.ts';
+import { type Logger, silentLogger } from '../../../../lib/core/log.ts';
+import { IpamFileStore } from '../../../../workloads/addresses/ipam-store.ts';
+import { fc } from '../../../support/fast-check.ts';
 
 type Holding = IpamSnapshot['owned'][number];
 

@@ -1,8 +1,8 @@
 /** Tests the advice for an allocation range that overlaps a host route. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { checkRangeOverlap } from '../../../../workloads/addresses/allocation-range.js';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { checkRangeOverlap } from '../../../../workloads/addresses/allocation-range.ts';
 
 test('a Kubernetes node is not advised to disable allocation or to allow the overlap', async () => {
   const config = { universe: parseCidr('10.32.0.0/12'), allowOverlap: false };

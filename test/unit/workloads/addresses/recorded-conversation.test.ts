@@ -1,24 +1,24 @@
 /** Replays IPAM API requests recorded from Weave Net 2 against a real allocator. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Allocator } from '../../../../ipam/allocator.js';
-import { IpamClient } from '../../../../ipam/io/ipam-client.js';
-import { IpamRunner } from '../../../../ipam/io/ipam-runner.js';
-import { readClocks } from '../../../../ipam/io/stall-detection.js';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { RequestError } from '../../../../lib/core/errors.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.js';
-import { parsePeerName } from '../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../lib/sys/random.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
+import { Allocator } from '../../../../ipam/allocator.ts';
+import { IpamClient } from '../../../../ipam/io/ipam-client.ts';
+import { IpamRunner } from '../../../../ipam/io/ipam-runner.ts';
+import { readClocks } from '../../../../ipam/io/stall-detection.ts';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { RequestError } from '../../../../lib/core/errors.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { fromNumericIpv4Cidr, parseIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
+import { parsePeerName } from '../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../lib/sys/random.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
 import {
   createApiHandler,
   selectRoutesForListener,
-} from '../../../../router/http/request-handler.js';
-import { FakeRouter } from '../../../support/fakes/router.js';
-import { inject } from '../../../support/inject.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../router/http/request-handler.ts';
+import { FakeRouter } from '../../../support/fakes/router.ts';
+import { inject } from '../../../support/inject.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Call {
   readonly method: string;

@@ -5,11 +5,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
-import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.js';
-import { formatProblem } from '../../../../lib/core/problem.js';
-import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/allocation-range.js';
-import type { IpamConfig } from '../../../../workloads/addresses/options.js';
+import { formatCidr, parseCidr } from '../../../../lib/core/ip.ts';
+import { deriveDefaultIpv6Range } from '../../../../lib/core/ipv6-mapping.ts';
+import { formatProblem } from '../../../../lib/core/problem.ts';
+import { resolveEffectiveIpamConfig } from '../../../../workloads/addresses/allocation-range.ts';
+import type { IpamConfig } from '../../../../workloads/addresses/options.ts';
 
 test('a new ipalloc-range setting is not applied while the current IPv4 and IPv6 ranges are in use', () => {
   const universe = parseCidr('10.50.0.0/16');

@@ -7,19 +7,19 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { CniErrorCode, formatCniAttachmentId } from '../../../../lib/api/cni-endpoint.js';
+import { CniErrorCode, formatCniAttachmentId } from '../../../../lib/api/cni-endpoint.ts';
 import {
   createSpoolDirectory,
   listSpooledRequests,
   spoolRequest,
-} from '../../../../lib/api/io/cni-spool.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { CniService, cniStoreSection } from '../../../../workloads/cni/index.js';
-import { WorkloadStore } from '../../../../workloads/registry/workload-store.js';
-import { testContext } from '../../../support/context.js';
-import { newHealth, testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+} from '../../../../lib/api/io/cni-spool.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { CniService, cniStoreSection } from '../../../../workloads/cni/index.ts';
+import { WorkloadStore } from '../../../../workloads/registry/workload-store.ts';
+import { testContext } from '../../../support/context.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 test('after a reboot, stale pod addresses are released only once, even if the router is killed and restarted', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-cni-'));

@@ -2,14 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { CniReply, CniRequest } from '../../../../lib/api/cni-endpoint.js';
-import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { formatMac, type Mac } from '../../../../lib/core/mac.js';
-import { CniCommandHandler } from '../../../../workloads/cni/command-handler.js';
-import type { PodInterfaceSpec } from '../../../../workloads/cni/pod-network.js';
-import { fake, testContext } from '../../../support/context.js';
+import type { CniReply, CniRequest } from '../../../../lib/api/cni-endpoint.ts';
+import { type Cidr, FAMILIES, formatCidr, parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { formatMac, type Mac } from '../../../../lib/core/mac.ts';
+import { CniCommandHandler } from '../../../../workloads/cni/command-handler.ts';
+import type { PodInterfaceSpec } from '../../../../workloads/cni/pod-network.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 class FakeHost {
   readonly pods = new Map<string, PodInterfaceSpec>();

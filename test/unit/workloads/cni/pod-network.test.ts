@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listNetnsPathCandidates } from '../../../../workloads/cni/pod-network.js';
+import { listNetnsPathCandidates } from '../../../../workloads/cni/pod-network.ts';
 
 test("a pod's network namespace path under /proc/PID is resolved in the host's /proc", () => {
   // Docker passes this form. In the container's own /proc, the PID is missing or belongs to

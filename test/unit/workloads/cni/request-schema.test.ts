@@ -1,7 +1,7 @@
 /** Tests validation of requests from the CNI plugin. */
 import assert from 'node:assert/strict';
 import { describe, it } from 'node:test';
-import { cniRequestSchema } from '../../../../workloads/cni/http-routes.js';
+import { cniRequestSchema } from '../../../../workloads/cni/http-routes.ts';
 
 const request = (containerId: string): boolean =>
   cniRequestSchema.safeParse({

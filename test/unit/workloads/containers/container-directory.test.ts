@@ -2,27 +2,27 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { LocalDnsZone } from '../../../../dns/local-zone.js';
-import type { DnsNameEntry } from '../../../../dns/name-entry.js';
-import { DnsNameTable } from '../../../../dns/name-table.js';
-import { toHex } from '../../../../lib/core/bytes.js';
-import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import type { GossipData } from '../../../../mesh/gossip-channel.js';
-import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.js';
-import { RecordStore } from '../../../../mesh/records/record-store.js';
-import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.js';
+import { LocalDnsZone } from '../../../../dns/local-zone.ts';
+import type { DnsNameEntry } from '../../../../dns/name-entry.ts';
+import { DnsNameTable } from '../../../../dns/name-table.ts';
+import { toHex } from '../../../../lib/core/bytes.ts';
+import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.ts';
+import { RecordStore } from '../../../../mesh/records/record-store.ts';
+import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.ts';
 import {
   ContainerDirectory,
   type ContainerSummary,
   decodeContainerSummaries,
   encodeContainerSummaries,
   selectReplicas,
-} from '../../../../workloads/containers/container-directory.js';
-import { LocalContainerTracker } from '../../../../workloads/containers/local-container-tracker.js';
-import type { InspectedContainer } from '../../../../workloads/registry/container-inspector.js';
-import { fake, testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
+} from '../../../../workloads/containers/container-directory.ts';
+import { LocalContainerTracker } from '../../../../workloads/containers/local-container-tracker.ts';
+import type { InspectedContainer } from '../../../../workloads/registry/container-inspector.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
 
 const [H1, H2, H3] = [1, 2, 3] as [PeerName, PeerName, PeerName];
 const SIGHUP = 1;

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { registerContainerMetrics } from '../../../../workloads/containers/metrics.js';
-import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.js';
-import { composeContainer, withWorkloads } from '../../../support/fakes/workload-report.js';
-import { scrapeReport } from '../../../support/metrics.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { registerContainerMetrics } from '../../../../workloads/containers/metrics.ts';
+import { nameOf, syntheticReport } from '../../../support/browser/synthetic-network.ts';
+import { composeContainer, withWorkloads } from '../../../support/fakes/workload-report.ts';
+import { scrapeReport } from '../../../support/metrics.ts';
 
 test("the metrics show the state of this host's containers, and not those of other hosts", async () => {
   const report = withWorkloads(syntheticReport(2), [

@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import {
   replaceAllGoStyle as replace,
   validateGoRegexp,
-} from '../../../../workloads/names/go-regexp.js';
+} from '../../../../workloads/names/go-regexp.ts';
 
 test('regexp replacement matches ReplaceAllString in Go', () => {
   const named = '^[^-]+-(?P<appname>[^-]*)-[^-]+$';

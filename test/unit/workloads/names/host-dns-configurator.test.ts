@@ -4,11 +4,11 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { HostDnsConfigurator } from '../../../../workloads/names/host-dns-configurator.js';
-import type { NameContext } from '../../../../workloads/names/name-server.js';
-import { fake, testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { HostDnsConfigurator } from '../../../../workloads/names/host-dns-configurator.ts';
+import type { NameContext } from '../../../../workloads/names/name-server.ts';
+import { fake, testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 test('a host without a name retries a failed cleanup of /etc/hosts', (t) => {
   const hostsRoot = mkdtempSync(join(tmpdir(), 'weave-hosts-'));

@@ -2,14 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { HostNameGuard } from '../../../../dns/host-name-guard.js';
-import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import { parseAddressRecord } from '../../../../dns/record-data.js';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.js';
-import { toDnsLabel } from '../../../../lib/core/domain-name.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.js';
+import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
+import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
+import { parseAddressRecord } from '../../../../dns/record-data.ts';
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.ts';
+import { toDnsLabel } from '../../../../lib/core/domain-name.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { HostDnsNameRegistrar } from '../../../../workloads/names/host-name-registrar.ts';
 
 const DOMAIN = 'weave.local.';
 

@@ -4,18 +4,18 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromServedReport } from '../../../../lib/api/report-layout.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.js';
+import { fromServedReport } from '../../../../lib/api/report-layout.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { ApiRejectionCounters } from '../../../../router/http/rejection-counters.ts';
 import {
   createApiHandler,
   selectRoutesForListener,
-} from '../../../../router/http/request-handler.js';
-import { FakeNames } from '../../../support/fakes/names.js';
-import { FakeRouter } from '../../../support/fakes/router.js';
-import { inject } from '../../../support/inject.js';
-import { serve } from '../../../support/served-report.js';
-import { loadVectors } from '../../../support/vectors.js';
+} from '../../../../router/http/request-handler.ts';
+import { FakeNames } from '../../../support/fakes/names.ts';
+import { FakeRouter } from '../../../support/fakes/router.ts';
+import { inject } from '../../../support/inject.ts';
+import { serve } from '../../../support/served-report.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Call {
   readonly method: string;

@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsServer } from '../../../../dns/io/dns-server.js';
-import type { NameContext } from '../../../../workloads/names/name-server.js';
-import { NameServer } from '../../../../workloads/names/name-server.js';
-import { fake, testContext } from '../../../support/context.js';
+import { DnsServer } from '../../../../dns/io/dns-server.ts';
+import type { NameContext } from '../../../../workloads/names/name-server.ts';
+import { NameServer } from '../../../../workloads/names/name-server.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 test('a workload uses its gateway as its DNS server unless the server listens on one address', (t) => {
   t.mock.method(DnsServer.prototype, 'status', () => ({ addresses: ['10.2.0.1', '172.17.0.1'] }));

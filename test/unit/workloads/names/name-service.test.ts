@@ -2,10 +2,10 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { createNameRegistry, NameService } from '../../../../workloads/names/name-service.js';
-import { testContext } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { createNameRegistry, NameService } from '../../../../workloads/names/name-service.ts';
+import { testContext } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
 
 test("registering a new workload's DNS names does not require listing all attached workloads", async () => {
   let lists = 0;

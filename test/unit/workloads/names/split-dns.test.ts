@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { systemClock } from '../../../../lib/core/clock.js';
-import { HealthTracker } from '../../../../lib/core/health-tracker.js';
-import { silentLogger as log } from '../../../../lib/core/log.js';
-import { SplitDns } from '../../../../workloads/names/split-dns.js';
-import { problemLines } from '../../../support/problems.js';
+import { systemClock } from '../../../../lib/core/clock.ts';
+import { HealthTracker } from '../../../../lib/core/health-tracker.ts';
+import { silentLogger as log } from '../../../../lib/core/log.ts';
+import { SplitDns } from '../../../../workloads/names/split-dns.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 const SERVER = '127.0.0.1:6787';
 

@@ -1,10 +1,10 @@
 /** Tests that a VM cannot take a DNS name that is in use. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DnsNameRegistry } from '../../../../dns/name-registry.js';
-import type { Ip } from '../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-name-registrar.js';
+import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
+import type { Ip } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { VmDnsNameRegistrar } from '../../../../workloads/names/vm-name-registrar.ts';
 
 const DB = 'mac:52:54:00:00:00:50';
 const OTHER = 'mac:52:54:00:00:00:01';

@@ -1,19 +1,19 @@
 /** Tests how the DNS names of workloads and containers are derived, registered and removed. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseComposeReplica } from '../../../../lib/core/compose-labels.js';
-import type { ContainerInfo } from '../../../../lib/core/containers.js';
-import { parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { deriveContainerFqdn } from '../../../../workloads/names/container-fqdn.js';
-import type { ContainerNamingRules } from '../../../../workloads/names/options.js';
-import { WorkloadDnsNameRegistrar } from '../../../../workloads/names/workload-name-registrar.js';
+import { parseComposeReplica } from '../../../../lib/core/compose-labels.ts';
+import type { ContainerInfo } from '../../../../lib/core/containers.ts';
+import { parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { deriveContainerFqdn } from '../../../../workloads/names/container-fqdn.ts';
+import type { ContainerNamingRules } from '../../../../workloads/names/options.ts';
+import { WorkloadDnsNameRegistrar } from '../../../../workloads/names/workload-name-registrar.ts';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
-} from '../../../../workloads/registry/workload-registry.js';
-import { NamesFixture } from '../../dns/entries.js';
+} from '../../../../workloads/registry/workload-registry.ts';
+import { NamesFixture } from '../../dns/entries.ts';
 
 const PLAIN: ContainerNamingRules = { label: null, match: '(.*)', replacement: '$1' };
 const ID = 'ab'.repeat(32);

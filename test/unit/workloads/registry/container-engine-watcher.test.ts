@@ -9,10 +9,10 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { silentLogger } from '../../../../lib/core/log.js';
-import { ContainerEngineWatcher } from '../../../../workloads/registry/container-engine-watcher.js';
-import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-availability.js';
-import { waitFor } from '../../../support/wait.js';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import { ContainerEngineWatcher } from '../../../../workloads/registry/container-engine-watcher.ts';
+import { isContainerEngineAvailable } from '../../../../workloads/registry/engine-availability.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const [A, B, C] = ['a', 'b', 'c'].map((digit) => digit.repeat(64)) as [string, string, string];
 

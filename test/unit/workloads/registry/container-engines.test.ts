@@ -4,8 +4,8 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { createContainerEngines } from '../../../../workloads/registry/container-inspector.js';
-import { FakeEngine } from '../../../support/fakes/engine.js';
+import { createContainerEngines } from '../../../../workloads/registry/container-inspector.ts';
+import { FakeEngine } from '../../../support/fakes/engine.ts';
 
 const A = 'a'.repeat(64);
 const B = 'b'.repeat(64);

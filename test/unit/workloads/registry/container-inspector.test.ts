@@ -6,7 +6,7 @@ import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { inspectContainer } from '../../../../workloads/registry/container-inspector.js';
+import { inspectContainer } from '../../../../workloads/registry/container-inspector.ts';
 
 const DATA = '/var/lib/postgresql/data';
 

@@ -4,8 +4,8 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { readOwnLabels } from '../../../../workloads/registry/container-inspector.js';
-import { FAKE_IMAGE_ID, FakeEngine } from '../../../support/fakes/engine.js';
+import { readOwnLabels } from '../../../../workloads/registry/container-inspector.ts';
+import { FAKE_IMAGE_ID, FakeEngine } from '../../../support/fakes/engine.ts';
 
 const SERVICE = {
   'com.docker.compose.project': 'shop',

@@ -1,13 +1,13 @@
 /** Tests the desired configuration of a workload's interface for different host states. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { formatCidr, parseCidr } from '../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.js';
+import { formatCidr, parseCidr } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import {
   computeDesiredNetworkConfig,
   DEFAULT_ROUTES,
-} from '../../../../workloads/registry/desired-network-config.js';
-import { describeMissingGateway } from '../../../../workloads/registry/reconciler.js';
+} from '../../../../workloads/registry/desired-network-config.ts';
+import { describeMissingGateway } from '../../../../workloads/registry/reconciler.ts';
 
 const cidrs = (texts: string) => texts.split(' ').filter(Boolean).map(parseCidr);
 

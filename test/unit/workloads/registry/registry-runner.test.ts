@@ -6,11 +6,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { WorkloadRegistryRunner } from '../../../../workloads/registry/registry-runner.js';
-import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
-import { testContext } from '../../../support/context.js';
-import { newHealth, testEnv } from '../../../support/env.js';
-import { problemLines } from '../../../support/problems.js';
+import { WorkloadRegistryRunner } from '../../../../workloads/registry/registry-runner.ts';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
+import { testContext } from '../../../support/context.ts';
+import { newHealth, testEnv } from '../../../support/env.ts';
+import { problemLines } from '../../../support/problems.ts';
 
 const ID = 'ab'.repeat(32);
 

@@ -4,23 +4,23 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NftTableManager } from '../../../../host/firewall/nft-table-manager.js';
-import { PortSecurity } from '../../../../host/firewall/port-security.js';
+import { NftTableManager } from '../../../../host/firewall/nft-table-manager.ts';
+import { PortSecurity } from '../../../../host/firewall/port-security.ts';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
-} from '../../../../host/linux/interface-names.js';
-import type { LinkState } from '../../../../host/linux/link-state.js';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.js';
+} from '../../../../host/linux/interface-names.ts';
+import type { LinkState } from '../../../../host/linux/link-state.ts';
+import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import {
   WorkloadConnector,
   type WorkloadConnectorDeps,
-} from '../../../../workloads/registry/workload-connector.js';
-import { fake } from '../../../support/context.js';
-import { testEnv } from '../../../support/env.js';
-import { hostNetworkContext } from '../../../support/fakes/host-store.js';
-import { withFakeNftables } from '../../../support/fakes/nftables.js';
-import { link } from '../../host/linux/links.js';
+} from '../../../../workloads/registry/workload-connector.ts';
+import { fake } from '../../../support/context.ts';
+import { testEnv } from '../../../support/env.ts';
+import { hostNetworkContext } from '../../../support/fakes/host-store.ts';
+import { withFakeNftables } from '../../../support/fakes/nftables.ts';
+import { link } from '../../host/linux/links.ts';
 
 const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
 const HOST = handle(1);

@@ -4,15 +4,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ContainerState } from '../../../../lib/core/containers.js';
-import { formatProblem } from '../../../../lib/core/problem.js';
+import type { ContainerState } from '../../../../lib/core/containers.ts';
+import { formatProblem } from '../../../../lib/core/problem.ts';
 import {
   type AttachSpec,
   EMPTY_ATTACH_SPEC,
   type StoredWorkload,
   WorkloadRegistry,
   type WorkloadRegistryAction,
-} from '../../../../workloads/registry/workload-registry.js';
+} from '../../../../workloads/registry/workload-registry.ts';
 
 const ID = 'ab'.repeat(32);
 const SECOND = 1000;

@@ -9,16 +9,16 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import * as z from 'zod';
-import { runAndCommit } from '../../../../lib/core/io/commit-barrier.js';
-import { silentLogger } from '../../../../lib/core/log.js';
-import type { PeerName } from '../../../../lib/core/peer-name.js';
-import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.js';
+import { runAndCommit } from '../../../../lib/core/io/commit-barrier.ts';
+import { silentLogger } from '../../../../lib/core/log.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
 import {
   WorkloadStore,
   type WorkloadStoreSectionSpec,
-} from '../../../../workloads/registry/workload-store.js';
-import { newHealth } from '../../../support/env.js';
-import { waitFor } from '../../../support/wait.js';
+} from '../../../../workloads/registry/workload-store.ts';
+import { newHealth } from '../../../support/env.ts';
+import { waitFor } from '../../../support/wait.ts';
 
 const WEB = {
   hostname: 'web.weave.local.',

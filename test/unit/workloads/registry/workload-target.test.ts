@@ -1,12 +1,12 @@
 /** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetnsHandle, NetnsManager } from '../../../../host/linux/netns-manager.js';
+import type { NetnsHandle, NetnsManager } from '../../../../host/linux/netns-manager.ts';
 import {
   identifyTargetWorkload,
   openTargetNetns,
   type WorkloadTargetDeps,
-} from '../../../../workloads/registry/workload-interface-manager.js';
+} from '../../../../workloads/registry/workload-interface-manager.ts';
 
 const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);

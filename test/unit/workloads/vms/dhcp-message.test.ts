@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../lib/core/ip.js';
-import { parseMac } from '../../../../lib/core/mac.js';
+import type { Ip } from '../../../../lib/core/ip.ts';
+import { parseMac } from '../../../../lib/core/mac.ts';
 import {
   buildDhcpReply,
   DhcpMessageType,
   parseDhcp,
-} from '../../../../workloads/vms/dhcp-message.js';
-import { dhcpRequest } from '../../../support/traffic/dhcp.js';
+} from '../../../../workloads/vms/dhcp-message.ts';
+import { dhcpRequest } from '../../../support/traffic/dhcp.ts';
 
 const MAC = parseMac('52:54:00:00:00:01');
 const HEAD = 'ffffffffffff5254000000010800';

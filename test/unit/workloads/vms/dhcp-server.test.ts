@@ -1,10 +1,10 @@
 /** Tests which host answers a VM's DHCP request, when it answers, and with which address. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Ip } from '../../../../lib/core/ip.js';
-import type { Mac } from '../../../../lib/core/mac.js';
-import { type DhcpMessage, DhcpMessageType } from '../../../../workloads/vms/dhcp-message.js';
-import { DhcpServer } from '../../../../workloads/vms/dhcp-server.js';
+import type { Ip } from '../../../../lib/core/ip.ts';
+import type { Mac } from '../../../../lib/core/mac.ts';
+import { type DhcpMessage, DhcpMessageType } from '../../../../workloads/vms/dhcp-message.ts';
+import { DhcpServer } from '../../../../workloads/vms/dhcp-server.ts';
 
 const OWN = '10.32.0.1' as Ip;
 const OTHER = '10.32.0.2' as Ip;

@@ -1,9 +1,9 @@
 /** Tests the findings and advice for VM ports. e2e/machines/protection uses real ports. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseMac } from '../../../../lib/core/mac.js';
-import { checkVmPorts } from '../../../../workloads/vms/vm-port-check.js';
-import { fake } from '../../../support/context.js';
+import { parseMac } from '../../../../lib/core/mac.ts';
+import { checkVmPorts } from '../../../../workloads/vms/vm-port-check.ts';
+import { fake } from '../../../support/context.ts';
 
 async function check(settings: object, { isMacTaken = false } = {}) {
   const port = { name: 'tap1', index: 7, up: true, carrier: true, mtu: 1376, ...settings };

@@ -1,8 +1,8 @@
 /** Tests which addresses are reserved for VMs, and for how long. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, parseCidr } from '../../../../lib/core/ip.js';
-import { parseMac } from '../../../../lib/core/mac.js';
+import { type Ip, parseCidr } from '../../../../lib/core/ip.ts';
+import { parseMac } from '../../../../lib/core/mac.ts';
 import {
   type ExternalBridgePort,
   MAX_ADDRESSES_PER_PORT,
@@ -10,7 +10,7 @@ import {
   type VmAction,
   VmRegistry,
   vmIdForMac,
-} from '../../../../workloads/vms/vm-registry.js';
+} from '../../../../workloads/vms/vm-registry.ts';
 
 const DAY_MS = 24 * 3600 * 1000;
 const RANGE = parseCidr('10.32.0.0/12');

@@ -3,9 +3,9 @@
  * Internet checksum.
  */
 
-import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.js';
-import { TCP, UDP } from '../../../../../fastdp/packet/transport-protocol.js';
-import { toHex } from '../../../../../lib/core/bytes.js';
+import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.ts';
+import { TCP, UDP } from '../../../../../fastdp/packet/transport-protocol.ts';
+import { toHex } from '../../../../../lib/core/bytes.ts';
 
 export interface IpFrameSpec {
   /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */

@@ -1,17 +1,17 @@
 /** Tests software segmentation of GSO frames and completion of partial checksums. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.js';
-import { onesComplementSum } from '../../../../../fastdp/packet/checksum.js';
-import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
-import { fc } from '../../../../support/fast-check.js';
-import { listOffloadRequests } from '../../../../support/traffic/offload-requests.js';
+import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.ts';
+import { onesComplementSum } from '../../../../../fastdp/packet/checksum.ts';
+import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.ts';
+import { fc } from '../../../../support/fast-check.ts';
+import { listOffloadRequests } from '../../../../support/traffic/offload-requests.ts';
 import {
   buildIpFrame,
   pseudoHeaderSum,
   referenceOnesComplementSum,
   transportChecksum,
-} from './frames.js';
+} from './frames.ts';
 
 interface Vnet {
   readonly flags: number;

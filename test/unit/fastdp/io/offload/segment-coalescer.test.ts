@@ -4,15 +4,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.js';
+import { GsoFrameSegmenter } from '../../../../../fastdp/io/offload/gso-frame-segmenter.ts';
 import {
   type CoalescedFrame,
   type CoalescedFrameSink,
   SegmentCoalescer,
-} from '../../../../../fastdp/io/offload/segment-coalescer.js';
-import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.js';
-import { fc } from '../../../../support/fast-check.js';
-import { buildIpFrame, hexList, type IpFrameSpec, transportChecksum } from './frames.js';
+} from '../../../../../fastdp/io/offload/segment-coalescer.ts';
+import { PartialChecksum } from '../../../../../fastdp/packet/partial-checksum.ts';
+import { fc } from '../../../../support/fast-check.ts';
+import { buildIpFrame, hexList, type IpFrameSpec, transportChecksum } from './frames.ts';
 
 interface Result {
   /** The output frames, after coalesced frames have been segmented again. */

@@ -1,8 +1,8 @@
 /** Tests the verdicts for Docker's ports. e2e/docker/partition.test.ts sends real packets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildIsolationTable } from '../../../../../features/docker/networks/isolation-rules.js';
-import { parseCidr } from '../../../../../lib/core/ip.js';
+import { buildIsolationTable } from '../../../../../features/docker/networks/isolation-rules.ts';
+import { parseCidr } from '../../../../../lib/core/ip.ts';
 
 for (const kind of ['automatic', 'explicit'] as const) {
   test(`of two networks with one ${kind} subnet, the blocked one can neither send nor receive`, () => {

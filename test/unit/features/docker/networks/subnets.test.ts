@@ -4,25 +4,25 @@ import { test } from 'node:test';
 import {
   explainConflict,
   findConflicts,
-} from '../../../../../features/docker/network-conflicts.js';
-import type { SubnetClaim } from '../../../../../features/docker/network-directory.js';
+} from '../../../../../features/docker/network-conflicts.ts';
+import type { SubnetClaim } from '../../../../../features/docker/network-directory.ts';
 import {
   decodeNetworkRecord,
   encodeNetworkEntries,
   type NetworkEntry,
   type NetworkKind,
-} from '../../../../../features/docker/network-entry.js';
+} from '../../../../../features/docker/network-entry.ts';
 import {
   chooseSubnet,
   type SubnetChoiceInput,
   toAllocatedAddress,
-} from '../../../../../features/docker/networks/automatic-subnets.js';
-import { cidrContains, formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
-import { formatIpv4, type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
-import { formatProblem } from '../../../../../lib/core/problem.js';
-import { MAX_RECORD_CONTENT_BYTES } from '../../../../../mesh/records/signed-record.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../features/docker/networks/automatic-subnets.ts';
+import { cidrContains, formatCidr, parseCidr } from '../../../../../lib/core/ip.ts';
+import { formatIpv4, type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../../../lib/core/problem.ts';
+import { MAX_RECORD_CONTENT_BYTES } from '../../../../../mesh/records/signed-record.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const [A, B] = [1, 2] as [PeerName, PeerName];
 const START = parseIpv4('10.32.0.0');

@@ -5,11 +5,11 @@ import {
   CUT_OFF_ROUNDS,
   LanMonitor,
   OTHER_LAN_ROUNDS,
-} from '../../../../../features/gateway/lan/lan-monitor.js';
-import type { Gateway } from '../../../../../features/gateway/route-record.js';
-import { type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
-import { formatMac, type Mac } from '../../../../../lib/core/mac.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
+} from '../../../../../features/gateway/lan/lan-monitor.ts';
+import type { Gateway } from '../../../../../features/gateway/route-record.ts';
+import { type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
+import { formatMac, type Mac } from '../../../../../lib/core/mac.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
 
 const addressOf = (id: number): Ip => parseIp(`192.168.1.${id}`);
 

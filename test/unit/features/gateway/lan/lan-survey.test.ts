@@ -1,11 +1,11 @@
 /** Tests how a gateway notices that its LAN has stopped answering. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/offer-prober.js';
-import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.js';
-import type { LanProber } from '../../../../../host/linux/lan-prober.js';
-import { type Ip, parseCidr } from '../../../../../lib/core/ip.js';
-import { fc } from '../../../../support/fast-check.js';
+import { LanSurvey, SILENCE_MS } from '../../../../../features/gateway/lan/offer-prober.ts';
+import { findRouteProblems } from '../../../../../features/gateway/lan/route-diagnostics.ts';
+import type { LanProber } from '../../../../../host/linux/lan-prober.ts';
+import { type Ip, parseCidr } from '../../../../../lib/core/ip.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const NETWORK = '192.168.1.0/24';
 const PRINTER = '192.168.1.9' as Ip;

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { OfferEventTracker } from '../../../../../features/gateway/lan/offer-event-tracker.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
-import { testContext } from '../../../../support/context.js';
+import { OfferEventTracker } from '../../../../../features/gateway/lan/offer-event-tracker.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
+import { testContext } from '../../../../support/context.ts';
 
 test('an event is emitted when a gateway changes its advertised routes, but not when it restarts', () => {
   let offers = ['10.1.0.0/24'];

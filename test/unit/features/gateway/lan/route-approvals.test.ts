@@ -2,22 +2,22 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { RouteApprovals } from '../../../../../features/gateway/lan/route-approvals.js';
-import { gatewayStateSchema } from '../../../../../features/gateway/state.js';
-import { encodeUtf8 } from '../../../../../lib/core/bytes.js';
-import type { Ip } from '../../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
-import type { PolicyAuthority } from '../../../../../mesh/members/enforced-policies.js';
-import { testContext } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { hostKeyOf } from '../../../../support/members.js';
+import { RouteApprovals } from '../../../../../features/gateway/lan/route-approvals.ts';
+import { gatewayStateSchema } from '../../../../../features/gateway/state.ts';
+import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
+import type { Ip } from '../../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
+import type { PolicyAuthority } from '../../../../../mesh/members/enforced-policies.ts';
+import { testContext } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { hostKeyOf } from '../../../../support/members.ts';
 import {
   authorityOf,
   createAdmin,
   MemoryState,
   shareRecords,
-} from '../../../../support/policy-authority.js';
-import { problemLines } from '../../../../support/problems.js';
+} from '../../../../support/policy-authority.ts';
+import { problemLines } from '../../../../support/problems.ts';
 
 const LAN = '192.168.1.0/24';
 const GATEWAY = 2 as PeerName;

@@ -1,8 +1,8 @@
 /** Tests which probes `weave doctor` sends along a route. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { diagnoseRoute } from '../../../../../features/gateway/lan/route-diagnostics.js';
-import type { Ip } from '../../../../../lib/core/ip.js';
+import { diagnoseRoute } from '../../../../../features/gateway/lan/route-diagnostics.ts';
+import type { Ip } from '../../../../../lib/core/ip.ts';
 
 const GATEWAY = '10.32.0.3' as Ip;
 const PRINTER = '192.168.1.9' as Ip;

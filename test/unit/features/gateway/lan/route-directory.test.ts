@@ -5,19 +5,19 @@ import { test } from 'node:test';
 import {
   GATEWAY_GRACE_MS,
   RouteDirectory,
-} from '../../../../../features/gateway/lan/route-directory.js';
-import { chooseRoute, decideRoute } from '../../../../../features/gateway/lan/route-plan.js';
+} from '../../../../../features/gateway/lan/route-directory.ts';
+import { chooseRoute, decideRoute } from '../../../../../features/gateway/lan/route-plan.ts';
 import {
   EMPTY_RECORD,
   type Offer,
   type RouteRecord,
-} from '../../../../../features/gateway/route-record.js';
-import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
-import { formatPeerName, type PeerName } from '../../../../../lib/core/peer-name.js';
-import type { RecordSubscriber } from '../../../../../mesh/records/signed-record.js';
-import { EMPTY_STATE } from '../../../../../router/state/state-store.js';
-import { testContext } from '../../../../support/context.js';
-import { MemoryState } from '../../../../support/policy-authority.js';
+} from '../../../../../features/gateway/route-record.ts';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
+import { formatPeerName, type PeerName } from '../../../../../lib/core/peer-name.ts';
+import type { RecordSubscriber } from '../../../../../mesh/records/signed-record.ts';
+import { EMPTY_STATE } from '../../../../../router/state/state-store.ts';
+import { testContext } from '../../../../support/context.ts';
+import { MemoryState } from '../../../../support/policy-authority.ts';
 
 const LAN = '192.168.1.0/24';
 const names = (...hosts: number[]): string[] => hosts.map((n) => formatPeerName(n as PeerName));

@@ -1,16 +1,16 @@
 /** Tests the pure plan of LAN routes, firewall settings and advertisements. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { HostSnapshot, LocalOffer } from '../../../../../features/gateway/lan/offer-plan.js';
+import type { HostSnapshot, LocalOffer } from '../../../../../features/gateway/lan/offer-plan.ts';
 import {
   planRoutes,
   type RoutePlan,
   type RouteSnapshot,
-} from '../../../../../features/gateway/lan/route-plan.js';
-import type { Gateway } from '../../../../../features/gateway/route-record.js';
-import type { LinkState, RouteState } from '../../../../../host/linux/link-state.js';
-import { formatCidr, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
+} from '../../../../../features/gateway/lan/route-plan.ts';
+import type { Gateway } from '../../../../../features/gateway/route-record.ts';
+import type { LinkState, RouteState } from '../../../../../host/linux/link-state.ts';
+import { formatCidr, parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
 
 const LAN = '192.168.1.0/24';
 const OWN_LAN = '192.168.2.0/24';

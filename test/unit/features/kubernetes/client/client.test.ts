@@ -18,16 +18,16 @@ import { type TestContext, test } from 'node:test';
 import {
   KubernetesApiError,
   KubernetesClient,
-} from '../../../../../features/kubernetes/client/client.js';
-import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
-import { systemRandom } from '../../../../../lib/sys/random.js';
-import { fake } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
-import { problemLines } from '../../../../support/problems.js';
-import { requireTool } from '../../../../support/requirements.js';
-import { waitFor } from '../../../../support/wait.js';
+} from '../../../../../features/kubernetes/client/client.ts';
+import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.ts';
+import { systemClock } from '../../../../../lib/core/clock.ts';
+import { systemRandom } from '../../../../../lib/sys/random.ts';
+import { fake } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.ts';
+import { problemLines } from '../../../../support/problems.ts';
+import { requireTool } from '../../../../support/requirements.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const LIST_NODES = { method: 'GET', path: '/api/v1/nodes', permission: 'list nodes' } as const;

@@ -1,7 +1,7 @@
 /** Tests finding the API server from a pod's environment variables. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
+import { KubernetesClient } from '../../../../../features/kubernetes/client/client.ts';
 
 test('builds the API server URL from a hostname, an IPv4 address or an IPv6 address', () => {
   const originOf = (host: string, port = '6443'): string =>

@@ -8,7 +8,7 @@ import {
   Reflector,
   type ReflectorAction,
   type ReflectorSink,
-} from '../../../../../features/kubernetes/client/reflector.js';
+} from '../../../../../features/kubernetes/client/reflector.ts';
 
 interface Rig {
   readonly reflector: Reflector;

@@ -5,21 +5,21 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { Reflector } from '../../../../../features/kubernetes/client/reflector.js';
+import { Reflector } from '../../../../../features/kubernetes/client/reflector.ts';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
-} from '../../../../../features/kubernetes/client/second-network-annotation.js';
+} from '../../../../../features/kubernetes/client/second-network-annotation.ts';
 import {
   ClusterObjectLoader,
   PRIMARY_NETWORK_RESOURCES,
   SECONDARY_NETWORK_RESOURCES,
-} from '../../../../../features/kubernetes/network-policy/cluster-object-loader.js';
-import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { parsePod } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
-import { testContext } from '../../../../support/context.js';
+} from '../../../../../features/kubernetes/network-policy/cluster-object-loader.ts';
+import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { parsePod } from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
+import { testContext } from '../../../../support/context.ts';
 
 const context = testContext({ hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) } });
 

@@ -5,17 +5,17 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
-import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.js';
-import type { ManagedNftTablesSpec } from '../../../../../host/firewall/nft-table-manager.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
-import { testContext } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { type CustomKind, KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
-import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
-import { problemLines } from '../../../../support/problems.js';
-import { waitFor } from '../../../../support/wait.js';
+import { KubernetesClient } from '../../../../../features/kubernetes/client/client.ts';
+import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.ts';
+import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.ts';
+import type { ManagedNftTablesSpec } from '../../../../../host/firewall/nft-table-manager.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
+import { testContext } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { type CustomKind, KubernetesApi } from '../../../../support/fakes/kubernetes-api.ts';
+import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.ts';
+import { problemLines } from '../../../../support/problems.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 const LIMIT_MS = 30_000;
 const CNP = 'clusternetworkpolicies';

@@ -1,11 +1,11 @@
 /** Tests the log of dropped packets: header parsing, log lines, counters and rate limits. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DropLog } from '../../../../../features/kubernetes/network-policy/drop-log.js';
-import { parseFlow } from '../../../../../host/filter/parse-flow.js';
-import type { LogFields } from '../../../../../lib/core/log.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { fc } from '../../../../support/fast-check.js';
+import { DropLog } from '../../../../../features/kubernetes/network-policy/drop-log.ts';
+import { parseFlow } from '../../../../../host/filter/parse-flow.ts';
+import type { LogFields } from '../../../../../lib/core/log.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const hex = (text: string): Uint8Array => Buffer.from(text.replaceAll(/\s/g, ''), 'hex');
 

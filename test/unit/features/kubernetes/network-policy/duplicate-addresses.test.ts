@@ -2,14 +2,14 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
 import {
   parsePod,
   stripUnusedPodFields,
-} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { DuplicateAddressFinder } from '../../../../../features/kubernetes/network-policy/duplicate-addresses.js';
-import { parseIp } from '../../../../../lib/core/ip.js';
-import { parseMac } from '../../../../../lib/core/mac.js';
+} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { DuplicateAddressFinder } from '../../../../../features/kubernetes/network-policy/duplicate-addresses.ts';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { parseMac } from '../../../../../lib/core/mac.ts';
 
 const ADDRESS = parseIp('10.32.0.1');
 const notReady = { conditions: [{ type: 'Ready', status: 'False' }] };

@@ -6,19 +6,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.js';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/object-fields.js';
-import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.ts';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/object-fields.ts';
+import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
 import {
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { ObjectParseResult } from '../../../../../features/kubernetes/network-policy/compiler/parse-schemas.js';
-import { explainRequest } from '../../../../../features/kubernetes/network-policy/explain-request.js';
-import type { ExplainContext } from '../../../../../features/kubernetes/network-policy/explain-verdicts.js';
-import { parseCidr } from '../../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
+} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import type { ObjectParseResult } from '../../../../../features/kubernetes/network-policy/compiler/parse-schemas.ts';
+import { explainRequest } from '../../../../../features/kubernetes/network-policy/explain-request.ts';
+import type { ExplainContext } from '../../../../../features/kubernetes/network-policy/explain-verdicts.ts';
+import { parseCidr } from '../../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
 
 const [N1, N2, OUTSIDE] = ['192.0.2.1', '192.0.2.2', '192.0.2.99'];
 const [CLUSTER_IP, EXTERNAL_IP, BALANCER] = ['10.96.0.7', '203.0.113.1', '203.0.113.2'];

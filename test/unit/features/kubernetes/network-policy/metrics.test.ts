@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { registerPolicyMetrics } from '../../../../../features/kubernetes/network-policy/metrics.js';
+import { registerPolicyMetrics } from '../../../../../features/kubernetes/network-policy/metrics.ts';
 import {
   formatNetworkPolicyReport,
   type NetworkPolicyReport,
-} from '../../../../../features/kubernetes/network-policy/status-report.js';
-import { scrapeReport } from '../../../../support/metrics.js';
+} from '../../../../../features/kubernetes/network-policy/status-report.ts';
+import { scrapeReport } from '../../../../support/metrics.ts';
 
 const REPORT: NetworkPolicyReport = {
   version: '3.0.0',

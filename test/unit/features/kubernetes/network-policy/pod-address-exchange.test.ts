@@ -2,30 +2,30 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { explainConnection } from '../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
-import { parseClusterPolicy } from '../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import { ClusterState } from '../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { explainConnection } from '../../../../../features/kubernetes/network-policy/compiler/explain-connection.ts';
+import { parseClusterPolicy } from '../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   parseNamespace,
   parseNode,
   parsePod,
-} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { ObjectParseResult } from '../../../../../features/kubernetes/network-policy/compiler/parse-schemas.js';
+} from '../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import type { ObjectParseResult } from '../../../../../features/kubernetes/network-policy/compiler/parse-schemas.ts';
 import {
   decodePodPortsRecord,
   encodePodPortsRecord,
   PodAddressExchange,
-} from '../../../../../features/kubernetes/network-policy/pod-address-exchange.js';
-import { formatPodId } from '../../../../../lib/api/cni-endpoint.js';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { formatCidr, type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
-import { type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
-import type { RecordSubscriber, SignedRecord } from '../../../../../mesh/records/signed-record.js';
-import { testContext } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../features/kubernetes/network-policy/pod-address-exchange.ts';
+import { formatPodId } from '../../../../../lib/api/cni-endpoint.ts';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { formatCidr, type Ip, parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
+import { type Ipv4, parseIpv4 } from '../../../../../lib/core/numeric-ipv4.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
+import type { RecordSubscriber, SignedRecord } from '../../../../../mesh/records/signed-record.ts';
+import { testContext } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const [X, Y, SERVER] = ['10.32.0.1', '10.32.0.2', '10.32.0.9'].map(parseIp) as [Ip, Ip, Ip];
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));

@@ -2,16 +2,16 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import type { WatchFailure } from '../../../../../features/kubernetes/client/resource-watcher.js';
-import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import { createNetworkPolicies } from '../../../../../features/kubernetes/network-policy/index.js';
-import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.js';
-import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
-import { type Fake, type FullContext, fake, testContext } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.js';
-import { problemLines } from '../../../../support/problems.js';
-import { waitFor } from '../../../../support/wait.js';
+import type { WatchFailure } from '../../../../../features/kubernetes/client/resource-watcher.ts';
+import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { createNetworkPolicies } from '../../../../../features/kubernetes/network-policy/index.ts';
+import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.ts';
+import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.ts';
+import { type Fake, type FullContext, fake, testContext } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.ts';
+import { problemLines } from '../../../../support/problems.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 const createWatch = (isSynced: boolean) => ({
   client: {

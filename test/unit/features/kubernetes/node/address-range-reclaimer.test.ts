@@ -6,7 +6,7 @@ import { describe, it } from 'node:test';
 import {
   AddressRangeReclaimer,
   type AddressReclaimAction,
-} from '../../../../../features/kubernetes/node/address-range-reclaimer.js';
+} from '../../../../../features/kubernetes/node/address-range-reclaimer.ts';
 import {
   type Annotations,
   addPeerToClusterRecord,
@@ -16,7 +16,7 @@ import {
   type NodeUids,
   removePeerFromClusterRecord,
   reserveAddressRangeTakeover,
-} from '../../../../../features/kubernetes/node/cluster-record.js';
+} from '../../../../../features/kubernetes/node/cluster-record.ts';
 
 const A = '7a:00:00:00:00:0a';
 const B = '7a:00:00:00:00:0b';

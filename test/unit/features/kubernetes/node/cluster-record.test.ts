@@ -1,8 +1,8 @@
 /** Tests that the record of a large cluster stays within the limits of a ConfigMap. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
-import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
+import type { KubernetesClient } from '../../../../../features/kubernetes/client/client.ts';
+import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.ts';
 import {
   type Annotations,
   addPeerToClusterRecord,
@@ -12,9 +12,9 @@ import {
   MORE_PEERS,
   removePeerFromClusterRecord,
   reserveAddressRangeTakeover,
-} from '../../../../../features/kubernetes/node/cluster-record.js';
-import { fake } from '../../../../support/context.js';
-import { generateClusterPeers } from '../../../../support/large-cluster.js';
+} from '../../../../../features/kubernetes/node/cluster-record.ts';
+import { fake } from '../../../../support/context.ts';
+import { generateClusterPeers } from '../../../../support/large-cluster.ts';
 
 const PEERS = 'kube-peers.weave.works/peers';
 const MAX_ANNOTATION_BYTES = 256 * 1024;

@@ -8,11 +8,11 @@ import { type TestContext, test } from 'node:test';
 import {
   type CniDirectories,
   findCniDirectories,
-} from '../../../../../features/kubernetes/node/cni-directories.js';
-import { StatusResponseSchema } from '../../../../../features/kubernetes/runtime/generated/cri_pb.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { DISTRIBUTIONS } from '../../../../support/distributions.js';
-import { encodeProtobuf } from '../../../../support/fakes/container-runtime.js';
+} from '../../../../../features/kubernetes/node/cni-directories.ts';
+import { StatusResponseSchema } from '../../../../../features/kubernetes/runtime/generated/cri_pb.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { DISTRIBUTIONS } from '../../../../support/distributions.ts';
+import { encodeProtobuf } from '../../../../support/fakes/container-runtime.ts';
 
 const SETTINGS = { PluginDirs: ['/usr/lib/cni'], PluginConfDir: '/etc/cni/net.d', Prefix: 'eth' };
 

@@ -4,8 +4,8 @@ import { test } from 'node:test';
 import {
   findInvalidCniConfig,
   findOverridingCniConfig,
-} from '../../../../../features/kubernetes/node/cni-precedence.js';
-import { buildConflist } from '../../../../../lib/api/cni-conflist-update.js';
+} from '../../../../../features/kubernetes/node/cni-precedence.ts';
+import { buildConflist } from '../../../../../lib/api/cni-conflist-update.ts';
 
 const file = (name: string, value: object | string) => ({
   name,

@@ -1,7 +1,7 @@
 /** Tests locating a container's CPU weight files in the cgroup layouts that the kubelet uses. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { listCpuWeightFiles } from '../../../../../features/kubernetes/node/cpu-weight.js';
+import { listCpuWeightFiles } from '../../../../../features/kubernetes/node/cpu-weight.ts';
 
 test('finds the container and pod cpu.weight files with cgroup v2 and the systemd driver', () => {
   const pod = '/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod5.slice';

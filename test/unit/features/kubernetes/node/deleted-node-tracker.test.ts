@@ -1,12 +1,12 @@
 /** Tests that one of the remaining nodes removes a deleted node from the network. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { addPeerToClusterRecord } from '../../../../../features/kubernetes/node/cluster-record.js';
+import { addPeerToClusterRecord } from '../../../../../features/kubernetes/node/cluster-record.ts';
 import {
   type ClusterMembershipSnapshot,
   DeletedNodeTracker,
   listUncertifiedNodes,
-} from '../../../../../features/kubernetes/node/deleted-node-tracker.js';
+} from '../../../../../features/kubernetes/node/deleted-node-tracker.ts';
 
 const MINUTE = 60_000;
 

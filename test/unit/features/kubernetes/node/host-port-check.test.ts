@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { HostPortCheck } from '../../../../../features/kubernetes/node/host-port-check.js';
+import { HostPortCheck } from '../../../../../features/kubernetes/node/host-port-check.ts';
 
 const ID = 'c0ffee';
 const NETNS = '/run/netns/cni-1';

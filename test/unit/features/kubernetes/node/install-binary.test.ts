@@ -6,7 +6,7 @@ import { mkdtempSync, readFileSync, rmSync, statSync, truncateSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { installBinary } from '../../../../../features/kubernetes/node/cni-plugin-directory.js';
+import { installBinary } from '../../../../../features/kubernetes/node/cni-plugin-directory.ts';
 
 const MIB = 1024 * 1024;
 
@@ -39,7 +39,7 @@ test('copying and comparing a large binary takes little memory', (t) => {
   writeFileSync(source, '');
   truncateSync(source, 48 * MIB);
   const url = new URL(
-    '../../../../../features/kubernetes/node/cni-plugin-directory.js',
+    '../../../../../features/kubernetes/node/cni-plugin-directory.ts',
     import.meta.url,
   );
   const script = `const { installBinary } = await import('${url}');

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
-import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
-import { monitorIsolation } from '../../../../../features/kubernetes/node/isolation-monitor.js';
-import { NodeList } from '../../../../../features/kubernetes/node/node-list.js';
-import { fake } from '../../../../support/context.js';
+import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.ts';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.ts';
+import { monitorIsolation } from '../../../../../features/kubernetes/node/isolation-monitor.ts';
+import { NodeList } from '../../../../../features/kubernetes/node/node-list.ts';
+import { fake } from '../../../../support/context.ts';
 
 interface NodeSpec {
   readonly ready?: string;

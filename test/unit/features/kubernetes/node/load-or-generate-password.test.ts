@@ -5,11 +5,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
-import type { NodeContext } from '../../../../../features/kubernetes/node/context.js';
-import { loadOrGeneratePassword } from '../../../../../features/kubernetes/node/initial-password.js';
-import { WeaveError } from '../../../../../lib/core/errors.js';
-import { fake } from '../../../../support/context.js';
+import type { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.ts';
+import type { NodeContext } from '../../../../../features/kubernetes/node/context.ts';
+import { loadOrGeneratePassword } from '../../../../../features/kubernetes/node/initial-password.ts';
+import { WeaveError } from '../../../../../lib/core/errors.ts';
+import { fake } from '../../../../support/context.ts';
 
 class FakeSecret {
   version = 0;

@@ -7,14 +7,14 @@ import {
   addPeerToClusterRecord,
   decodeClusterRecord,
   encodeClusterRecord,
-} from '../../../../../features/kubernetes/node/cluster-record.js';
-import { watchCheck } from '../../../../../features/kubernetes/node/context.js';
-import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
-import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
-import { parseIp } from '../../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { fake } from '../../../../support/context.js';
+} from '../../../../../features/kubernetes/node/cluster-record.ts';
+import { watchCheck } from '../../../../../features/kubernetes/node/context.ts';
+import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.ts';
+import { systemClock } from '../../../../../lib/core/clock.ts';
+import { HealthTracker } from '../../../../../lib/core/health-tracker.ts';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { fake } from '../../../../support/context.ts';
 
 test('a restarted router is given the nodes that were added since the pod started', async (t) => {
   t.mock.timers.enable({ apis: ['setTimeout'] });

@@ -8,8 +8,8 @@ import { test } from 'node:test';
 import {
   NetworkIdentity,
   type SavedIdentity,
-} from '../../../../../features/kubernetes/node/network-identity.js';
-import { fake } from '../../../../support/context.js';
+} from '../../../../../features/kubernetes/node/network-identity.ts';
+import { fake } from '../../../../support/context.ts';
 
 test('the saved cluster ID survives a failure to read it from the API server', async () => {
   let saved: SavedIdentity = { peerName: 'a', configMapUid: 'old', clusterId: 'cluster' };

@@ -7,8 +7,8 @@ import { test } from 'node:test';
 import {
   findAmbiguousAddresses,
   updateHostsFile,
-} from '../../../../../features/kubernetes/node/node-addresses.js';
-import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
+} from '../../../../../features/kubernetes/node/node-addresses.ts';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
 
 const node = (internalIp: string, bridgeAddress: string | null) => ({
   internalIps: [parseIp(internalIp)],

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import {
   findShortages,
   podUsageSchema,
-} from '../../../../../features/kubernetes/node/node-capacity.js';
+} from '../../../../../features/kubernetes/node/node-capacity.ts';
 
 const container = (requests: object, more: object = {}): object => ({
   name: 'a',

@@ -20,17 +20,17 @@ import {
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { HostCommandRunner } from '../../../../../features/kubernetes/node/host-command-runner.js';
-import { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
-import { buildConflist } from '../../../../../lib/api/cni-conflist-update.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { formatProblem, type Problem } from '../../../../../lib/core/problem.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { WEAVE_NET } from '../../../../support/lab/cni.js';
-import { requireNetns, requireRoot, requireTool } from '../../../../support/requirements.js';
-import { runSync } from '../../../../support/shell.js';
-import { waitFor } from '../../../../support/wait.js';
-import { addNetns } from '../../../lib/sys/netns-lab.js';
+import { HostCommandRunner } from '../../../../../features/kubernetes/node/host-command-runner.ts';
+import { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.ts';
+import { buildConflist } from '../../../../../lib/api/cni-conflist-update.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { formatProblem, type Problem } from '../../../../../lib/core/problem.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { WEAVE_NET } from '../../../../support/lab/cni.ts';
+import { requireNetns, requireRoot, requireTool } from '../../../../support/requirements.ts';
+import { runSync } from '../../../../support/shell.ts';
+import { waitFor } from '../../../../support/wait.ts';
+import { addNetns } from '../../../lib/sys/netns-lab.ts';
 
 interface FakeHost {
   readonly files: NodeFileManager;

@@ -1,9 +1,9 @@
 /** Tests the node list and the peer addresses derived from it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NodeList } from '../../../../../features/kubernetes/node/node-list.js';
-import { parseIp } from '../../../../../lib/core/ip.js';
-import { fc } from '../../../../support/fast-check.js';
+import { NodeList } from '../../../../../features/kubernetes/node/node-list.ts';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const address = (type: string, text: string) => ({ type, address: text });
 const node = (name: string, ...addresses: object[]) => ({

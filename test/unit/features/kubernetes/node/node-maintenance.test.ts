@@ -5,21 +5,21 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { type RunContext, watchCheck } from '../../../../../features/kubernetes/node/context.js';
-import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
-import type { NodeState } from '../../../../../features/kubernetes/node/node-list.js';
+import { type RunContext, watchCheck } from '../../../../../features/kubernetes/node/context.ts';
+import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.ts';
+import type { NodeState } from '../../../../../features/kubernetes/node/node-list.ts';
 import {
   NodeMaintenance,
   recreateDetachedPods,
-} from '../../../../../features/kubernetes/node/node-maintenance.js';
-import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
-import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.js';
-import { parseIp, toHostCidr } from '../../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import type { Problem } from '../../../../../lib/core/problem.js';
-import { fake } from '../../../../support/context.js';
-import { newHealth } from '../../../../support/env.js';
-import { problemLines } from '../../../../support/problems.js';
+} from '../../../../../features/kubernetes/node/node-maintenance.ts';
+import { CNI_CONFIG_EDITED, CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.ts';
+import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.ts';
+import { parseIp, toHostCidr } from '../../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import type { Problem } from '../../../../../lib/core/problem.ts';
+import { fake } from '../../../../support/context.ts';
+import { newHealth } from '../../../../support/env.ts';
+import { problemLines } from '../../../../support/problems.ts';
 
 const FORMER = '10.40.0.0/12';
 const NOW = '10.50.0.1/16';

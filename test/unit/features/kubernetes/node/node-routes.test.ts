@@ -1,11 +1,11 @@
 /** Tests which of the other nodes' addresses a node's pods reach through the overlay. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/object-fields.js';
-import { formatAnnouncement, NodeList } from '../../../../../features/kubernetes/node/node-list.js';
-import { planNodeRoutes } from '../../../../../features/kubernetes/node/node-routes.js';
-import { parseCidr } from '../../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../features/kubernetes/client/object-fields.ts';
+import { formatAnnouncement, NodeList } from '../../../../../features/kubernetes/node/node-list.ts';
+import { planNodeRoutes } from '../../../../../features/kubernetes/node/node-routes.ts';
+import { parseCidr } from '../../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
 
 interface NodeOptions {
   readonly external?: string;

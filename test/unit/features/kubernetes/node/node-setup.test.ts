@@ -3,15 +3,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as settle } from 'node:timers/promises';
-import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
-import { NodeSetup } from '../../../../../features/kubernetes/node/set-up-node.js';
-import type { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
-import { Ipv6ForwardingChecker } from '../../../../../host/routes/host-route-manager.js';
-import { type Family, parseCidr } from '../../../../../lib/core/ip.js';
-import { fake } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { problemLines } from '../../../../support/problems.js';
-import { waitFor } from '../../../../support/wait.js';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.ts';
+import { NodeSetup } from '../../../../../features/kubernetes/node/set-up-node.ts';
+import type { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.ts';
+import { Ipv6ForwardingChecker } from '../../../../../host/routes/host-route-manager.ts';
+import { type Family, parseCidr } from '../../../../../lib/core/ip.ts';
+import { fake } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { problemLines } from '../../../../support/problems.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 const succeed = async () => null;
 const HOST = {

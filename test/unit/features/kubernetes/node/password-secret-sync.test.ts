@@ -8,19 +8,19 @@ import { test } from 'node:test';
 import type {
   ClusterApi,
   StoredPassword,
-} from '../../../../../features/kubernetes/node/cluster-api.js';
-import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
-import { PasswordSecretSync } from '../../../../../features/kubernetes/node/password-secret-sync.js';
-import { encodeUtf8 } from '../../../../../lib/core/bytes.js';
-import { generateNetworkPassword } from '../../../../../lib/core/crypto/network-password.js';
-import { HealthTracker } from '../../../../../lib/core/health-tracker.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
-import type { NetworkMembership } from '../../../../../mesh/members/network-membership.js';
-import { SeededRandom } from '../../../../sim/world/seeded-random.js';
-import { fake } from '../../../../support/context.js';
-import { membersOf } from '../../../../support/members.js';
-import { problemLines } from '../../../../support/problems.js';
+} from '../../../../../features/kubernetes/node/cluster-api.ts';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.ts';
+import { PasswordSecretSync } from '../../../../../features/kubernetes/node/password-secret-sync.ts';
+import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
+import { generateNetworkPassword } from '../../../../../lib/core/crypto/network-password.ts';
+import { HealthTracker } from '../../../../../lib/core/health-tracker.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { formatPeerName, type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.ts';
+import type { NetworkMembership } from '../../../../../mesh/members/network-membership.ts';
+import { SeededRandom } from '../../../../sim/world/seeded-random.ts';
+import { fake } from '../../../../support/context.ts';
+import { membersOf } from '../../../../support/members.ts';
+import { problemLines } from '../../../../support/problems.ts';
 
 const FIRST_PASSWORD = generateNetworkPassword(new SeededRandom(1000));
 const SECRET = { namespace: 'kube-system', name: 'weave-password', key: 'password' };

@@ -11,28 +11,28 @@ import { createServer } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { KubernetesClient } from '../../../../../features/kubernetes/client/client.js';
-import { parseCidrs } from '../../../../../features/kubernetes/client/object-fields.js';
-import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.js';
-import type { NodeContext } from '../../../../../features/kubernetes/node/context.js';
-import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.js';
-import { NetworkIdentity } from '../../../../../features/kubernetes/node/network-identity.js';
+import { KubernetesClient } from '../../../../../features/kubernetes/client/client.ts';
+import { parseCidrs } from '../../../../../features/kubernetes/client/object-fields.ts';
+import { ClusterApi } from '../../../../../features/kubernetes/node/cluster-api.ts';
+import type { NodeContext } from '../../../../../features/kubernetes/node/context.ts';
+import { ClusterMembershipController } from '../../../../../features/kubernetes/node/membership-controller.ts';
+import { NetworkIdentity } from '../../../../../features/kubernetes/node/network-identity.ts';
 import {
   choosePodRange,
   findRangeMismatch,
   PodRange,
   parseKubeProxyRanges,
   readKubeProxyRanges,
-} from '../../../../../features/kubernetes/node/pod-range.js';
-import { formatCidr, parseCidr } from '../../../../../lib/core/ip.js';
-import type { Problem } from '../../../../../lib/core/problem.js';
-import type { IpamConfig } from '../../../../../workloads/addresses/options.js';
-import { fake } from '../../../../support/context.js';
-import { DISTRIBUTIONS } from '../../../../support/distributions.js';
-import { testEnv } from '../../../../support/env.js';
-import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
-import { requireNetns, requireRealRoot } from '../../../../support/requirements.js';
-import { runSync } from '../../../../support/shell.js';
+} from '../../../../../features/kubernetes/node/pod-range.ts';
+import { formatCidr, parseCidr } from '../../../../../lib/core/ip.ts';
+import type { Problem } from '../../../../../lib/core/problem.ts';
+import type { IpamConfig } from '../../../../../workloads/addresses/options.ts';
+import { fake } from '../../../../support/context.ts';
+import { DISTRIBUTIONS } from '../../../../support/distributions.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.ts';
+import { requireNetns, requireRealRoot } from '../../../../support/requirements.ts';
+import { runSync } from '../../../../support/shell.ts';
 
 const USUAL = '10.244.0.0/16';
 const PROXY_KEY = 'kubeproxy.config.k8s.io';

@@ -1,13 +1,13 @@
 /** Tests how pods are named for port security, and how their dropped sources are explained. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.js';
-import { PodSourceMonitor } from '../../../../../features/kubernetes/node/pod-source-monitor.js';
-import { parseIp } from '../../../../../lib/core/ip.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { parseMac } from '../../../../../lib/core/mac.js';
-import { formatProblem } from '../../../../../lib/core/problem.js';
-import { fake } from '../../../../support/context.js';
+import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.ts';
+import { PodSourceMonitor } from '../../../../../features/kubernetes/node/pod-source-monitor.ts';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { parseMac } from '../../../../../lib/core/mac.ts';
+import { formatProblem } from '../../../../../lib/core/problem.ts';
+import { fake } from '../../../../support/context.ts';
 
 const PORT = {
   name: 'vethwepl1',

@@ -6,8 +6,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { parseAllDocuments } from 'yaml';
-import { ReadinessFile } from '../../../../../features/kubernetes/node/pod-volume.js';
-import { projectRoot } from '../../../../support/vectors.js';
+import { ReadinessFile } from '../../../../../features/kubernetes/node/pod-volume.ts';
+import { projectRoot } from '../../../../support/vectors.ts';
 
 test('the readiness probe prints the reason why the pod is not ready', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-ready-'));

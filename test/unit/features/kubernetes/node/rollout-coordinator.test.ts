@@ -5,15 +5,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate, setTimeout } from 'node:timers/promises';
-import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.js';
+import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.ts';
 import {
   ANTI_AFFINITY_LABEL,
   RolloutApi,
-} from '../../../../../features/kubernetes/node/rollout-api.js';
-import { RolloutCoordinator } from '../../../../../features/kubernetes/node/rollout-coordinator.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
-import { formatProblem } from '../../../../../lib/core/problem.js';
-import { testEnv } from '../../../../support/env.js';
+} from '../../../../../features/kubernetes/node/rollout-api.ts';
+import { RolloutCoordinator } from '../../../../../features/kubernetes/node/rollout-coordinator.ts';
+import { systemClock } from '../../../../../lib/core/clock.ts';
+import { formatProblem } from '../../../../../lib/core/problem.ts';
+import { testEnv } from '../../../../support/env.ts';
 
 const NAMESPACE = 'kube-system';
 const MIN_READY_S = 30;

@@ -2,15 +2,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { RunContext } from '../../../../../features/kubernetes/node/context.js';
-import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.js';
-import { setUpNode } from '../../../../../features/kubernetes/node/set-up-node.js';
-import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/startup-checks.js';
-import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.js';
-import { WeaveError } from '../../../../../lib/core/errors.js';
-import { parseCidr, parseIp } from '../../../../../lib/core/ip.js';
-import { fake } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
+import type { RunContext } from '../../../../../features/kubernetes/node/context.ts';
+import type { NodeFileManager } from '../../../../../features/kubernetes/node/node-file-manager.ts';
+import { setUpNode } from '../../../../../features/kubernetes/node/set-up-node.ts';
+import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/startup-checks.ts';
+import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.ts';
+import { WeaveError } from '../../../../../lib/core/errors.ts';
+import { parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
+import { fake } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
 
 const OPTIONS = { nodeName: 'node-a', exposeCidr: null };
 

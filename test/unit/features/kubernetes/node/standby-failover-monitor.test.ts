@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import {
   type ReplacementRouterState,
   StandbyFailoverMonitor,
-} from '../../../../../features/kubernetes/node/standby-failover-monitor.js';
+} from '../../../../../features/kubernetes/node/standby-failover-monitor.ts';
 
 /** Returns the time and reason at which the old router resumes, or null if it stays on standby. */
 function runFor(

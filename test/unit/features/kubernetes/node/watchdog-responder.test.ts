@@ -4,8 +4,8 @@ import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { WatchdogResponder } from '../../../../../features/kubernetes/node/pod-volume.js';
-import { PeriodicTask, TICK_MS } from '../../../../../lib/core/io/periodic-task.js';
+import { WatchdogResponder } from '../../../../../features/kubernetes/node/pod-volume.ts';
+import { PeriodicTask, TICK_MS } from '../../../../../lib/core/io/periodic-task.ts';
 
 test("the router deletes the watchdog's file unless one of its threads has hung", (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-watchdog-'));

@@ -5,8 +5,8 @@ import { createServer, type ServerHttp2Stream } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.js';
-import { fromHex } from '../../../../../lib/core/bytes.js';
+import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.ts';
+import { fromHex } from '../../../../../lib/core/bytes.ts';
 
 /**
  * Starts a fake runtime with one handler per method. A handler that returns a string produces a

@@ -8,19 +8,19 @@ import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { NriClient } from '../../../../../features/kubernetes/runtime/nri-client.js';
+import { NriClient } from '../../../../../features/kubernetes/runtime/nri-client.ts';
 import {
   type NriAction,
   NriSession,
-} from '../../../../../features/kubernetes/runtime/nri-session.js';
+} from '../../../../../features/kubernetes/runtime/nri-session.ts';
 import {
   encodeTtrpc,
   TtrpcMessageType,
-} from '../../../../../features/kubernetes/runtime/ttrpc-framing.js';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
-import { systemClock } from '../../../../../lib/core/clock.js';
-import { silentLogger } from '../../../../../lib/core/log.js';
-import { waitFor } from '../../../../support/wait.js';
+} from '../../../../../features/kubernetes/runtime/ttrpc-framing.ts';
+import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { systemClock } from '../../../../../lib/core/clock.ts';
+import { silentLogger } from '../../../../../lib/core/log.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 const RUNTIME = {
   registered: '000000020000000a00000000000000010200',

@@ -5,12 +5,12 @@ import { test } from 'node:test';
 import {
   KubernetesApiError,
   type KubernetesApiRequest,
-} from '../../../../../features/kubernetes/client/client.js';
+} from '../../../../../features/kubernetes/client/client.ts';
 import {
   EndpointSliceWriter,
   type ServiceEndpointSlice,
-} from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
-import { fake } from '../../../../support/context.js';
+} from '../../../../../features/kubernetes/second-network/endpoint-slices.ts';
+import { fake } from '../../../../support/context.ts';
 
 const NAMESPACES_PATH = '/apis/discovery.k8s.io/v1/namespaces';
 

@@ -7,13 +7,13 @@ import { test } from 'node:test';
 import {
   AnnotatedServiceCache,
   buildEndpointSlices,
-} from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
+} from '../../../../../features/kubernetes/second-network/endpoint-slices.ts';
 import {
   type PodDnsRegistrar as Names,
   PodDnsRegistrar,
-} from '../../../../../features/kubernetes/second-network/pod-dns-registrar.js';
-import type { LocalPodWithInterfaces } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
-import { fake } from '../../../../support/context.js';
+} from '../../../../../features/kubernetes/second-network/pod-dns-registrar.ts';
+import type { LocalPodWithInterfaces } from '../../../../../features/kubernetes/second-network/pod-reconciler.ts';
+import { fake } from '../../../../support/context.ts';
 
 const NODE = { name: 'node-1', uid: 'n1' };
 

@@ -2,12 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { KubernetesApiError } from '../../../../../features/kubernetes/client/client.js';
-import { getPodRuntimeUid } from '../../../../../features/kubernetes/client/object-fields.js';
-import type { LocalPod } from '../../../../../features/kubernetes/second-network/local-pod-cache.js';
-import { setPodCondition } from '../../../../../features/kubernetes/second-network/pod-api.js';
-import { PodReconciler } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
-import { fake } from '../../../../support/context.js';
+import { KubernetesApiError } from '../../../../../features/kubernetes/client/client.ts';
+import { getPodRuntimeUid } from '../../../../../features/kubernetes/client/object-fields.ts';
+import type { LocalPod } from '../../../../../features/kubernetes/second-network/local-pod-cache.ts';
+import { setPodCondition } from '../../../../../features/kubernetes/second-network/pod-api.ts';
+import { PodReconciler } from '../../../../../features/kubernetes/second-network/pod-reconciler.ts';
+import { fake } from '../../../../support/context.ts';
 
 const POD = { namespace: 'x', name: 'a', uid: 'u1', condition: null } as LocalPod;
 

@@ -5,21 +5,21 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { assertNoClusterOverlap } from '../../../../../features/kubernetes/node/startup-checks.js';
-import type { Sandbox } from '../../../../../features/kubernetes/runtime/cri-client.js';
-import { parseNetworkAnnotation } from '../../../../../features/kubernetes/second-network/parse-annotation.js';
+import { assertNoClusterOverlap } from '../../../../../features/kubernetes/node/startup-checks.ts';
+import type { Sandbox } from '../../../../../features/kubernetes/runtime/cri-client.ts';
+import { parseNetworkAnnotation } from '../../../../../features/kubernetes/second-network/parse-annotation.ts';
 import {
   type PodCniOperations,
   PodConnector,
-} from '../../../../../features/kubernetes/second-network/pod-connector.js';
-import { LeakedAttachmentTracker } from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
+} from '../../../../../features/kubernetes/second-network/pod-connector.ts';
+import { LeakedAttachmentTracker } from '../../../../../features/kubernetes/second-network/pod-reconciler.ts';
 import {
   type CniReply,
   type CniRequest,
   formatCniAttachmentId,
-} from '../../../../../lib/api/cni-endpoint.js';
-import { parseCidr } from '../../../../../lib/core/ip.js';
-import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.js';
+} from '../../../../../lib/api/cni-endpoint.ts';
+import { parseCidr } from '../../../../../lib/core/ip.ts';
+import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.ts';
 
 const SANDBOX: Sandbox = {
   id: 's1',

@@ -7,12 +7,12 @@ import { test } from 'node:test';
 import {
   buildPodConnectedCondition,
   buildPodNotConnectedCondition,
-} from '../../../../../features/kubernetes/client/second-network-annotation.js';
-import type { LocalPod } from '../../../../../features/kubernetes/second-network/local-pod-cache.js';
+} from '../../../../../features/kubernetes/client/second-network-annotation.ts';
+import type { LocalPod } from '../../../../../features/kubernetes/second-network/local-pod-cache.ts';
 import {
   type PodInterfaceWithOwner,
   PodReconciler,
-} from '../../../../../features/kubernetes/second-network/pod-reconciler.js';
+} from '../../../../../features/kubernetes/second-network/pod-reconciler.ts';
 
 const pod = (name: string, change: Partial<LocalPod> = {}): LocalPod => ({
   namespace: 'x',

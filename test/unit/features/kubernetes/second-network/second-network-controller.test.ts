@@ -11,18 +11,18 @@ import { type TestContext, test } from 'node:test';
 import {
   type KubernetesApiRequest,
   KubernetesClient,
-} from '../../../../../features/kubernetes/client/client.js';
-import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/second-network/endpoint-slices.js';
-import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.js';
-import { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.js';
-import type { CniReply, CniRequest } from '../../../../../lib/api/cni-endpoint.js';
-import { Scope } from '../../../../../lib/core/scope.js';
-import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.js';
-import { fake } from '../../../../support/context.js';
-import { testEnv } from '../../../../support/env.js';
-import { ContainerRuntime } from '../../../../support/fakes/container-runtime.js';
-import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.js';
-import { holdFor, waitFor } from '../../../../support/wait.js';
+} from '../../../../../features/kubernetes/client/client.ts';
+import type { ServiceEndpointSlice } from '../../../../../features/kubernetes/second-network/endpoint-slices.ts';
+import type { PodCniOperations } from '../../../../../features/kubernetes/second-network/pod-connector.ts';
+import { SecondNetworkController } from '../../../../../features/kubernetes/second-network/second-network-controller.ts';
+import type { CniReply, CniRequest } from '../../../../../lib/api/cni-endpoint.ts';
+import { Scope } from '../../../../../lib/core/scope.ts';
+import type { AttachedPodInterface } from '../../../../../workloads/cni/pod-network.ts';
+import { fake } from '../../../../support/context.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { ContainerRuntime } from '../../../../support/fakes/container-runtime.ts';
+import { KubernetesApi } from '../../../../support/fakes/kubernetes-api.ts';
+import { holdFor, waitFor } from '../../../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const NODE = 'node-a';

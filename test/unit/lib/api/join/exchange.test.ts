@@ -10,26 +10,26 @@ import {
   type NetworkSecrets,
   runJoinInitiator,
   runJoinResponder,
-} from '../../../../../lib/api/join/exchange.js';
+} from '../../../../../lib/api/join/exchange.ts';
 import {
   formatJoinToken,
   type JoinToken,
   parseJoinToken,
-} from '../../../../../lib/api/join/token.js';
-import { concatBytes, encodeUtf8 } from '../../../../../lib/core/bytes.js';
-import { deriveKey } from '../../../../../lib/core/crypto/cpace.js';
-import { computeHostId, HostKey } from '../../../../../lib/core/crypto/host-key.js';
-import { KEM_PUBLIC_KEY_BYTES } from '../../../../../lib/core/crypto/ml-kem.js';
-import type { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.js';
+} from '../../../../../lib/api/join/token.ts';
+import { concatBytes, encodeUtf8 } from '../../../../../lib/core/bytes.ts';
+import { deriveKey } from '../../../../../lib/core/crypto/cpace.ts';
+import { computeHostId, HostKey } from '../../../../../lib/core/crypto/host-key.ts';
+import { KEM_PUBLIC_KEY_BYTES } from '../../../../../lib/core/crypto/ml-kem.ts';
+import type { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.ts';
 import {
   KeyDerivationLabel,
   NOISE_XX_PATTERN,
   NoiseHandshake,
-} from '../../../../../lib/core/crypto/noise.js';
-import { ProtocolError } from '../../../../../lib/core/errors.js';
-import { peerNameFromNumber } from '../../../../../lib/core/peer-name.js';
-import { systemRandom } from '../../../../../lib/sys/random.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../lib/core/crypto/noise.ts';
+import { ProtocolError } from '../../../../../lib/core/errors.ts';
+import { peerNameFromNumber } from '../../../../../lib/core/peer-name.ts';
+import { systemRandom } from '../../../../../lib/sys/random.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const SECRETS: NetworkSecrets = {
   grant: null,

@@ -5,16 +5,16 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
+import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   Cpace,
   type CpaceOptions,
   deriveCpaceGenerator,
   deriveKey,
-} from '../../../../../lib/core/crypto/cpace.js';
-import { scalarMult } from '../../../../../lib/core/crypto/nacl.js';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../lib/core/crypto/cpace.ts';
+import { scalarMult } from '../../../../../lib/core/crypto/nacl.ts';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const sessionId = fromHex('7e4b4791d6a8ef019b936c79fb7f2c57');
 const channel = fromHex('0b415f696e69746961746f720b425f726573706f6e646572');

@@ -5,15 +5,15 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
+import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   computeHostId,
   formatFingerprint,
   HostKey,
   isSignedBy,
-} from '../../../../../lib/core/crypto/host-key.js';
-import type { PeerName } from '../../../../../lib/core/peer-name.js';
-import { parsePeerName } from '../../../../../lib/core/peer-name.js';
+} from '../../../../../lib/core/crypto/host-key.ts';
+import type { PeerName } from '../../../../../lib/core/peer-name.ts';
+import { parsePeerName } from '../../../../../lib/core/peer-name.ts';
 
 const SEED = fromHex('4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb');
 const PUBLIC = '3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c';

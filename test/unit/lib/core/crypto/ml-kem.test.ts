@@ -6,15 +6,15 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
+import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
   KEM_PUBLIC_KEY_BYTES,
   kemDecapsulate,
   kemEncapsulate,
-} from '../../../../../lib/core/crypto/ml-kem.js';
-import type { Random } from '../../../../../lib/core/random.js';
+} from '../../../../../lib/core/crypto/ml-kem.ts';
+import type { Random } from '../../../../../lib/core/random.ts';
 
 const D = 'd01784544b02f876ecfcba5d5578fec4258e0b27a7e22f75c2d7fb1f86ea723e';
 const Z = 'c66138d2efc3a9c7cf317073b2a52d7339ce40568bdae808ea7317f5c9c7a85c';

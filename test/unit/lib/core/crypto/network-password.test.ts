@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../../../lib/core/bytes.js';
+import { encodeUtf8, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   formatNetworkPassword,
   isGuessablePsk,
   parseNetworkPassword,
-} from '../../../../../lib/core/crypto/network-password.js';
+} from '../../../../../lib/core/crypto/network-password.ts';
 
 const BYTES = Uint8Array.from({ length: 48 }, (_, i) => i);
 const TEXT = 'weave3-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8gISIjJCUmJygpKissLS4v';

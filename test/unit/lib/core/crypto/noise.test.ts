@@ -4,8 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.js';
-import { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.js';
+import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.ts';
 import {
   KeyDerivationLabel,
   type MessageCipher,
@@ -14,11 +14,11 @@ import {
   NoiseHandshake,
   type NoiseOptions,
   type NoisePattern,
-} from '../../../../../lib/core/crypto/noise.js';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { systemRandom } from '../../../../../lib/sys/random.js';
-import { fc } from '../../../../support/fast-check.js';
-import { loadVectors } from '../../../../support/vectors.js';
+} from '../../../../../lib/core/crypto/noise.ts';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { systemRandom } from '../../../../../lib/sys/random.ts';
+import { fc } from '../../../../support/fast-check.ts';
+import { loadVectors } from '../../../../support/vectors.ts';
 
 type Inputs = 'prologue' | 'psks' | 'static' | 'ephemeral' | 'remote_static';
 interface Vector extends Partial<Record<`${'init' | 'resp'}_${Inputs}`, string | string[]>> {

@@ -7,9 +7,9 @@ import { test } from 'node:test';
 import {
   addHostsFileEntries,
   removeHostsFileEntries,
-} from '../../../../../lib/core/etc-hosts/container-entries.js';
-import { findContainerHostsFile } from '../../../../../lib/core/etc-hosts/io/container-hosts-file.js';
-import { requireRoot } from '../../../../support/requirements.js';
+} from '../../../../../lib/core/etc-hosts/container-entries.ts';
+import { findContainerHostsFile } from '../../../../../lib/core/etc-hosts/io/container-hosts-file.ts';
+import { requireRoot } from '../../../../support/requirements.ts';
 
 test("a container's own entries are disabled while it is attached, however many it has", () => {
   const lines = Array.from({ length: 100_000 }, (_, index) => `fd00::1 web # ${100_000 + index}\n`);

@@ -6,7 +6,7 @@ import {
   listManagedHostsLines,
   parseHostsLineNames,
   replaceManagedHostsLines,
-} from '../../../../../lib/core/etc-hosts/host-entries.js';
+} from '../../../../../lib/core/etc-hosts/host-entries.ts';
 
 const LINES = [
   formatHostsLine('10.32.0.1', 'p1.weave.local.'),

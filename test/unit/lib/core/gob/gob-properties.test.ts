@@ -3,15 +3,15 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, concatBytes, fromHex } from '../../../../../lib/core/bytes.js';
-import { GobMessageDecoder } from '../../../../../lib/core/gob/decoder.js';
-import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../../lib/core/gob/index.js';
+import { ByteWriter, concatBytes, fromHex } from '../../../../../lib/core/bytes.ts';
+import { GobMessageDecoder } from '../../../../../lib/core/gob/decoder.ts';
+import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../../lib/core/gob/index.ts';
 import {
   FIRST_USER_TYPE_ID,
   writeSmallInt,
   writeUint,
-} from '../../../../../lib/core/gob/reader.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../lib/core/gob/reader.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const point = gob.struct('Point', { X: gob.int64, Y: gob.int32 });
 const everything = gob.struct('Everything', {

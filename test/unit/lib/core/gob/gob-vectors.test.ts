@@ -4,10 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { GobDecoder, GobEncoder, gob, type Schema } from '../../../../../lib/core/gob/index.js';
-import { loadVectors } from '../../../../support/vectors.js';
+import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { GobDecoder, GobEncoder, gob, type Schema } from '../../../../../lib/core/gob/index.ts';
+import { loadVectors } from '../../../../support/vectors.ts';
 
 interface Case {
   name: string;

@@ -3,10 +3,10 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { GobDecoder, GobEncoder, gob } from '../../../../../lib/core/gob/index.js';
-import { splitGobList, splitGobValues } from '../../../../../lib/core/gob/split-stream.js';
-import { fc } from '../../../../support/fast-check.js';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { GobDecoder, GobEncoder, gob } from '../../../../../lib/core/gob/index.ts';
+import { splitGobList, splitGobValues } from '../../../../../lib/core/gob/split-stream.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const item = gob.struct('Item', { Name: gob.string, Count: gob.uint64 });
 const items = gob.slice(item, 'Items');

@@ -6,7 +6,7 @@ import {
   GobDecoder,
   GobEncoder,
   gob,
-} from '../../../../../lib/core/gob/index.js';
+} from '../../../../../lib/core/gob/index.ts';
 
 test('the single-value and streaming gob decoders agree on valid, corrupted and truncated input', () => {
   const schema = gob.struct('Sample', { Name: gob.string, Ports: gob.slice(gob.uint16, 'Ports') });

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 
-const MODULE = new URL('../../../../../lib/core/io/buffer-garbage.js', import.meta.url);
+const MODULE = new URL('../../../../../lib/core/io/buffer-garbage.ts', import.meta.url);
 
 function countFullCollections(isNoted: boolean): number {
   const script = `

@@ -5,8 +5,8 @@ import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { getCodeCachePath, runBundle } from '../../../../../lib/core/io/code-cache.js';
-import { projectRoot } from '../../../../support/vectors.js';
+import { getCodeCachePath, runBundle } from '../../../../../lib/core/io/code-cache.ts';
+import { projectRoot } from '../../../../support/vectors.ts';
 
 test('a stale, damaged or missing code cache is ignored', (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'code-cache-'));

@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.js';
+import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.ts';
 import {
   type Committable,
   deferFirewallError,
   noteChange,
   runAndCommit,
-} from '../../../../../lib/core/io/commit-barrier.js';
-import { testEnv } from '../../../../support/env.js';
-import { withFakeNftables } from '../../../../support/fakes/nftables.js';
+} from '../../../../../lib/core/io/commit-barrier.ts';
+import { testEnv } from '../../../../support/env.ts';
+import { withFakeNftables } from '../../../../support/fakes/nftables.ts';
 
 function createTarget(medium: Committable['medium'], error: string | null = null) {
   const target = {

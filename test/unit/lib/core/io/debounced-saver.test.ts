@@ -5,9 +5,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { DebouncedSaver } from '../../../../../lib/core/io/debounced-saver.js';
-import { newHealth } from '../../../../support/env.js';
-import { waitFor } from '../../../../support/wait.js';
+import { DebouncedSaver } from '../../../../../lib/core/io/debounced-saver.ts';
+import { newHealth } from '../../../../support/env.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 /** Creates a DebouncedSaver with a fake disk whose writes complete only when the test says so. */
 function createFixture() {

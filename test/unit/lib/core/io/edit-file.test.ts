@@ -15,8 +15,8 @@ import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { editFile } from '../../../../../lib/core/io/edit-file.js';
-import { replaceFile, replaceFileSync } from '../../../../../lib/core/io/replace-file.js';
+import { editFile } from '../../../../../lib/core/io/edit-file.ts';
+import { replaceFile, replaceFileSync } from '../../../../../lib/core/io/replace-file.ts';
 
 test('editFile keeps the inode, preserves non-UTF-8 bytes and rejects symlinks', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'weave-edit-'));

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
-import { FairQueue } from '../../../../../lib/core/io/fair-queue.js';
+import { FairQueue } from '../../../../../lib/core/io/fair-queue.ts';
 
 function createRig(t: TestContext) {
   const queue = new FairQueue();

@@ -17,16 +17,16 @@ import { connect, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { createHttpTransport } from '../../../../../lib/api/io/http-transport.js';
+import { createHttpTransport } from '../../../../../lib/api/io/http-transport.ts';
 import {
   bindServer,
   listen,
   MAX_HTTP_CONNECTIONS_PER_LISTENER,
   REQUEST_TIMEOUT_MS,
-} from '../../../../../lib/core/io/http-listener.js';
-import { isLoopback, parseListenAddress } from '../../../../../lib/core/listen-address.js';
-import { requireNetns } from '../../../../support/requirements.js';
-import { waitFor } from '../../../../support/wait.js';
+} from '../../../../../lib/core/io/http-listener.ts';
+import { isLoopback, parseListenAddress } from '../../../../../lib/core/listen-address.ts';
+import { requireNetns } from '../../../../support/requirements.ts';
+import { waitFor } from '../../../../support/wait.ts';
 
 test('when the HTTP server reaches its connection limit, it closes only idle connections', async (t) => {
   const waiting: ServerResponse[] = [];
@@ -56,7 +56,7 @@ test('when the HTTP server reaches its connection limit, it closes only idle con
 });
 
 test('after an event loop stall, the HTTP server times out idle connections but serves pending requests', async (t) => {
-  const module = new URL('../../../../../lib/core/io/http-listener.js', import.meta.url);
+  const module = new URL('../../../../../lib/core/io/http-listener.ts', import.meta.url);
   // Stall inside setImmediate, so that Node runs expired timers before it polls the sockets again.
   const program = `import { listen } from '${module}';
     const handle = (request, response) => response.end('fine');
@@ -131,7 +131,7 @@ test('the process exits if the bind-mounted directory of its socket is deleted',
   const source = join(folder, 'source');
   const target = join(folder, 'target');
   for (const directory of [source, target]) mkdirSync(directory);
-  const module = new URL('../../../../../lib/core/io/http-listener.js', import.meta.url);
+  const module = new URL('../../../../../lib/core/io/http-listener.ts', import.meta.url);
   const program = `import { listen } from '${module}';
     await listen({ kind: 'unix', path: '${target}/socket' }, () => {}, () => {});
     console.log('listening');`;

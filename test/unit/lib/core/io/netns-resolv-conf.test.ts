@@ -10,7 +10,7 @@ import { test } from 'node:test';
 import {
   listManagedResolvConfs,
   writeNetnsResolvConf,
-} from '../../../../../lib/core/io/netns-resolv-conf.js';
+} from '../../../../../lib/core/io/netns-resolv-conf.ts';
 
 test('the resolv.conf of a network namespace is updated only if weave attach wrote it', (t) => {
   const root = mkdtempSync(join(tmpdir(), 'weave-netns-'));

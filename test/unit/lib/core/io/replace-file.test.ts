@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { Readable } from 'node:stream';
 import { type TestContext, test } from 'node:test';
-import { replaceFile, replaceFileSync } from '../../../../../lib/core/io/replace-file.js';
+import { replaceFile, replaceFileSync } from '../../../../../lib/core/io/replace-file.ts';
 
 /** Creates a file that contains `old`, and calls `onSync` in place of each fsync. */
 async function setUp(t: TestContext, onSync: (openFile: string) => void): Promise<string> {

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { singleFlight } from '../../../../../lib/core/io/waiting.js';
+import { singleFlight } from '../../../../../lib/core/io/waiting.ts';
 
 test('concurrent singleFlight calls wait for the current run to finish and then share a single new run', async () => {
   let count = 0;

@@ -4,12 +4,12 @@ import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
-import { isTcpListenerTrusted } from '../../../../../lib/api/io/tcp-listener-trust.js';
+import { isTcpListenerTrusted } from '../../../../../lib/api/io/tcp-listener-trust.ts';
 import {
   parseSocketTable,
   readSockets,
   SocketState,
-} from '../../../../../lib/core/io/socket-table.js';
+} from '../../../../../lib/core/io/socket-table.ts';
 
 test('a row yields its owner, its IPv6 address and its IPv4-mapped address', () => {
   const [socket] = parseSocketTable(

@@ -4,11 +4,11 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { BpfMap, BpfProgram, openProgramMaps } from '../../../../../lib/sys/bpf/bpf.js';
-import { BpfAssembler } from '../../../../../lib/sys/bpf/bpf-assembler.js';
-import { declareCFunction, libc } from '../../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
-import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.js';
+import { BpfMap, BpfProgram, openProgramMaps } from '../../../../../lib/sys/bpf/bpf.ts';
+import { BpfAssembler } from '../../../../../lib/sys/bpf/bpf-assembler.ts';
+import { declareCFunction, libc } from '../../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
+import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.ts';
 import {
   attachFilter,
   attachProgram,
@@ -16,10 +16,10 @@ import {
   listAttachedPrograms,
   redirectIngress,
   TcVerdict,
-} from '../../../../../lib/sys/netlink/traffic-control.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { requireBpf } from '../../../../support/requirements.js';
-import { addNetns } from '../netns-lab.js';
+} from '../../../../../lib/sys/netlink/traffic-control.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { requireBpf } from '../../../../support/requirements.ts';
+import { addNetns } from '../netns-lab.ts';
 
 const key = (value: number): Uint8Array => Uint8Array.of(value, 0, 0, 0);
 const FRAME = new Uint8Array(64).fill(7);

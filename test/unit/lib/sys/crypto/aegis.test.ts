@@ -7,12 +7,12 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
-import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.js';
-import { loadAndTestAegisBackend } from '../../../../../lib/sys/crypto/load-aead.js';
-import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.js';
-import { requireAegis } from '../../../../support/requirements.js';
-import { openAegis } from './libaegis.js';
+import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.ts';
+import { loadAndTestAegisBackend } from '../../../../../lib/sys/crypto/load-aead.ts';
+import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.ts';
+import { requireAegis } from '../../../../support/requirements.ts';
+import { openAegis } from './libaegis.ts';
 
 const KEY = fromHex(`1001${'00'.repeat(30)}`);
 const NONCE = fromHex(`100002${'00'.repeat(29)}`);

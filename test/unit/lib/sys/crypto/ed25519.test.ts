@@ -1,17 +1,17 @@
 /** Tests that every Ed25519 backend accepts exactly the same signatures. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.js';
+import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   type Ed25519Backend,
   isSignedBy,
   setEd25519Backend,
   verifyEd25519WithOpenSsl,
-} from '../../../../../lib/core/crypto/host-key.js';
+} from '../../../../../lib/core/crypto/host-key.ts';
 import {
   loadEd25519Backend,
   loadSodiumNativeEd25519,
-} from '../../../../../lib/sys/crypto/ed25519.js';
+} from '../../../../../lib/sys/crypto/ed25519.ts';
 
 const KEY = 'b862409fb5c4c4123df2abf7462b88f041ad36dd6864ce872fd5472be363c5b1';
 /** KEY plus a point of order 8. */

@@ -1,10 +1,10 @@
 /** Calls libaegis directly, as a reference for the cipher tests. */
-import { resolvePackageFile } from '../../../../../lib/core/io/package-file.js';
+import { resolvePackageFile } from '../../../../../lib/core/io/package-file.ts';
 import {
   findNativeFunctionAddress,
   NativeCallBatch,
-} from '../../../../../lib/sys/crypto/native-call-batch.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
+} from '../../../../../lib/sys/crypto/native-call-batch.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
 
 const TAG_BYTES = 16;
 

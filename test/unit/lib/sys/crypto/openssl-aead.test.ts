@@ -6,15 +6,15 @@
 import assert from 'node:assert/strict';
 import { type CipherGCMTypes, createDecipheriv, randomBytes } from 'node:crypto';
 import { test } from 'node:test';
-import type { AeadFactory } from '../../../../../lib/core/crypto/datagram-ciphers.js';
-import type { OpensslCipher } from '../../../../../lib/sys/crypto/aead.js';
-import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.js';
-import { loadAesGcmBackend, loadChaChaBackend } from '../../../../../lib/sys/crypto/load-aead.js';
-import { NativeCallBatch } from '../../../../../lib/sys/crypto/native-call-batch.js';
-import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.js';
-import { loadOpensslBackend } from '../../../../../lib/sys/crypto/openssl-aead.js';
-import { fc } from '../../../../support/fast-check.js';
-import { openAegis } from './libaegis.js';
+import type { AeadFactory } from '../../../../../lib/core/crypto/datagram-ciphers.ts';
+import type { OpensslCipher } from '../../../../../lib/sys/crypto/aead.ts';
+import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.ts';
+import { loadAesGcmBackend, loadChaChaBackend } from '../../../../../lib/sys/crypto/load-aead.ts';
+import { NativeCallBatch } from '../../../../../lib/sys/crypto/native-call-batch.ts';
+import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.ts';
+import { loadOpensslBackend } from '../../../../../lib/sys/crypto/openssl-aead.ts';
+import { fc } from '../../../../support/fast-check.ts';
+import { openAegis } from './libaegis.ts';
 
 const KEY = new Uint8Array(32).fill(1);
 const SALT = Uint8Array.of(9, 8, 7, 6);

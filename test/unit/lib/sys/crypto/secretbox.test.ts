@@ -1,14 +1,14 @@
 /** Tests that every secretbox library produces the same bytes in place and detects forgeries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Secretbox } from '../../../../../lib/core/crypto/datagram-ciphers.js';
-import { secretboxSeal } from '../../../../../lib/core/crypto/nacl.js';
+import type { Secretbox } from '../../../../../lib/core/crypto/datagram-ciphers.ts';
+import { secretboxSeal } from '../../../../../lib/core/crypto/nacl.ts';
 import {
   loadSecretbox,
   loadSodiumNativeSecretbox,
   loadWasmSecretbox,
-} from '../../../../../lib/sys/crypto/secretbox.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../lib/sys/crypto/secretbox.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const OFFSET = 37;
 

@@ -1,16 +1,16 @@
 /** Tests building and sending gratuitous ARP packets. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Mac } from '../../../../../lib/core/mac.js';
-import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import { sendGratuitousArp, writeArpRequest } from '../../../../../lib/sys/ethernet/arp.js';
-import { libc } from '../../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { PollSet } from '../../../../../lib/sys/poll.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../../lib/sys/socket-options.js';
-import { requireNetns } from '../../../../support/requirements.js';
-import { addNetns, addVethPair } from '../netns-lab.js';
+import type { Mac } from '../../../../../lib/core/mac.ts';
+import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.ts';
+import { sendGratuitousArp, writeArpRequest } from '../../../../../lib/sys/ethernet/arp.ts';
+import { libc } from '../../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { PollSet } from '../../../../../lib/sys/poll.ts';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../../lib/sys/socket-options.ts';
+import { requireNetns } from '../../../../support/requirements.ts';
+import { addNetns, addVethPair } from '../netns-lab.ts';
 
 const ARP_HEX =
   'ffffffffffff0a0b0c0d0e0f0806000108000604000' + '10a0b0c0d0e0f0a20000100000000000' + '00a200001';

@@ -7,15 +7,15 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { type TestContext, test } from 'node:test';
-import { SysError } from '../../../../../lib/core/errors.js';
-import { sendFrame } from '../../../../../lib/sys/ethernet/packet-socket.js';
-import { Tap, type TapOptions } from '../../../../../lib/sys/ethernet/tap.js';
-import { Errno } from '../../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { PollSet } from '../../../../../lib/sys/poll.js';
-import { requireNetns, requireTun } from '../../../../support/requirements.js';
-import { addNetns, addVethPair, sysctl, type TestNetns } from '../netns-lab.js';
+import { SysError } from '../../../../../lib/core/errors.ts';
+import { sendFrame } from '../../../../../lib/sys/ethernet/packet-socket.ts';
+import { Tap, type TapOptions } from '../../../../../lib/sys/ethernet/tap.ts';
+import { Errno } from '../../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { PollSet } from '../../../../../lib/sys/poll.ts';
+import { requireNetns, requireTun } from '../../../../support/requirements.ts';
+import { addNetns, addVethPair, sysctl, type TestNetns } from '../netns-lab.ts';
 
 function openIn(netns: TestNetns, name: string, persist?: boolean): Tap {
   const options = persist === undefined ? { name } : { name, persist };

@@ -1,12 +1,12 @@
 /** Tests deleting conntrack entries by IP address against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseIp } from '../../../../../lib/core/ip.js';
-import { Conntrack } from '../../../../../lib/sys/netlink/conntrack.js';
-import { Netlink } from '../../../../../lib/sys/netlink/netlink.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { Lab } from '../../../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../../../support/requirements.js';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { Conntrack } from '../../../../../lib/sys/netlink/conntrack.ts';
+import { Netlink } from '../../../../../lib/sys/netlink/netlink.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { Lab } from '../../../../support/lab/lab.ts';
+import { requireNetns, requireTool } from '../../../../support/requirements.ts';
 
 /**
  * Rules that enable conntrack, and DNAT a service address (ending in 9) to a backend (ending in 3).

@@ -6,14 +6,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
-import { SysError } from '../../../../../lib/core/errors.js';
-import { HostMonitor } from '../../../../../lib/sys/netlink/host-monitor.js';
-import { RouteEvents } from '../../../../../lib/sys/netlink/route-events.js';
-import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { requireNetns } from '../../../../support/requirements.js';
-import { waitFor } from '../../../../support/wait.js';
-import { addNetns } from '../netns-lab.js';
+import { SysError } from '../../../../../lib/core/errors.ts';
+import { HostMonitor } from '../../../../../lib/sys/netlink/host-monitor.ts';
+import { RouteEvents } from '../../../../../lib/sys/netlink/route-events.ts';
+import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { requireNetns } from '../../../../support/requirements.ts';
+import { waitFor } from '../../../../support/wait.ts';
+import { addNetns } from '../netns-lab.ts';
 
 test('the netlink monitor reports address, route and link changes but ignores bridge port changes', async (t) => {
   if (!requireNetns(t)) return;

@@ -1,7 +1,7 @@
 /** Tests encoding and decoding of netlink messages, including malformed input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../../lib/core/errors.js';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
 import {
   NetlinkWriter,
   NLM_F_ACK,
@@ -9,8 +9,8 @@ import {
   parseNetlinkAttributes,
   parseNetlinkMessages,
   parseStringAttribute,
-} from '../../../../../lib/sys/netlink/netlink-message.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../lib/sys/netlink/netlink-message.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 test('a netlink request to bring a link up is encoded as described in rtnetlink(7)', () => {
   const writer = new NetlinkWriter(16, NLM_F_REQUEST | NLM_F_ACK);

@@ -1,12 +1,12 @@
 /** Tests netlink dumps that are interrupted by concurrent changes (NLM_F_DUMP_INTR). */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { readConsistentDump } from '../../../../../lib/sys/netlink/netlink.js';
+import { readConsistentDump } from '../../../../../lib/sys/netlink/netlink.ts';
 import {
   type NetlinkMessage,
   NLM_F_DUMP_INTR,
   NLMSG_DONE,
-} from '../../../../../lib/sys/netlink/netlink-message.js';
+} from '../../../../../lib/sys/netlink/netlink-message.ts';
 
 const RTM_NEWLINK = 16;
 const message = (type: number, text: string, flags = 0): NetlinkMessage => ({

@@ -1,8 +1,8 @@
 /** Tests nftables transactions whose netlink reply is lost. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { NetlinkReceiveResult } from '../../../../../lib/sys/netlink/netlink-event-socket.js';
-import { NftablesBatch } from '../../../../../lib/sys/netlink/nftables-batch.js';
+import type { NetlinkReceiveResult } from '../../../../../lib/sys/netlink/netlink-event-socket.ts';
+import { NftablesBatch } from '../../../../../lib/sys/netlink/nftables-batch.ts';
 
 test('an nftables transaction fails with ENOBUFS if the kernel drops its reply', () => {
   const answers: NetlinkReceiveResult[] = ['lost', 'nothing'];

@@ -9,10 +9,10 @@ import {
   hashNftablesTable,
   listNftablesChains,
   readNftablesRules,
-} from '../../../../../lib/sys/netlink/nftables-listing.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { Lab } from '../../../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../../../support/requirements.js';
+} from '../../../../../lib/sys/netlink/nftables-listing.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { Lab } from '../../../../support/lab/lab.ts';
+import { requireNetns, requireTool } from '../../../../support/requirements.ts';
 
 const IPV4 = 2;
 const RULES = `

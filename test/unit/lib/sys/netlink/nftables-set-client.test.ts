@@ -1,10 +1,10 @@
 /** Tests updating nftables set elements and base chains against the real kernel. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NftablesSetClient } from '../../../../../lib/sys/netlink/nftables-set-client.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { Lab } from '../../../../support/lab/lab.js';
-import { requireNetns, requireTool } from '../../../../support/requirements.js';
+import { NftablesSetClient } from '../../../../../lib/sys/netlink/nftables-set-client.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { Lab } from '../../../../support/lab/lab.ts';
+import { requireNetns, requireTool } from '../../../../support/requirements.ts';
 
 const BRIDGE = 7;
 const ONE = 'add table bridge t\nadd set bridge t s { type ifname; flags timeout; }\n';

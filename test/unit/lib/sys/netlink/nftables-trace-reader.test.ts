@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NetlinkEventSocket } from '../../../../../lib/sys/netlink/netlink-event-socket.js';
-import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-trace-reader.js';
-import { fake } from '../../../../support/context.js';
+import { NetlinkEventSocket } from '../../../../../lib/sys/netlink/netlink-event-socket.ts';
+import { NftablesTraceReader } from '../../../../../lib/sys/netlink/nftables-trace-reader.ts';
+import { fake } from '../../../../support/context.ts';
 
 test('a flood of traced packets does not block the event loop', (t) => {
   let reads = 0;

@@ -8,17 +8,17 @@ import {
   networkOf,
   parseCidr,
   parseIp,
-} from '../../../../../lib/core/ip.js';
-import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import { libc } from '../../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
-import type { KernelRouteEntry } from '../../../../../lib/sys/netlink/route-messages.js';
-import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { PollSet } from '../../../../../lib/sys/poll.js';
-import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../../lib/sys/socket-options.js';
-import { requireNetns } from '../../../../support/requirements.js';
-import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
+} from '../../../../../lib/core/ip.ts';
+import { parseIpv4 } from '../../../../../lib/core/numeric-ipv4.ts';
+import { libc } from '../../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
+import type { KernelRouteEntry } from '../../../../../lib/sys/netlink/route-messages.ts';
+import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { PollSet } from '../../../../../lib/sys/poll.ts';
+import { AF_PACKET, SOCK_CLOEXEC, SOCK_RAW } from '../../../../../lib/sys/socket-options.ts';
+import { requireNetns } from '../../../../support/requirements.ts';
+import { addNetns, addVethPair, sysctl } from '../netns-lab.ts';
 
 const ETH_P_ARP_BE = 0x0608;
 const WAIT_MS = 500;

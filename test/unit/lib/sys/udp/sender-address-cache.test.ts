@@ -1,10 +1,10 @@
 /** Tests the cache of source addresses for received datagrams. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Ip, ipFromBytes } from '../../../../../lib/core/ip.js';
-import { SocketAddress } from '../../../../../lib/core/socket-address.js';
-import { NativeMemory, SOCKADDR_BYTES } from '../../../../../lib/sys/native-memory.js';
-import { SenderAddressCache } from '../../../../../lib/sys/udp/sender-address-cache.js';
+import { type Ip, ipFromBytes } from '../../../../../lib/core/ip.ts';
+import { SocketAddress } from '../../../../../lib/core/socket-address.ts';
+import { NativeMemory, SOCKADDR_BYTES } from '../../../../../lib/sys/native-memory.ts';
+import { SenderAddressCache } from '../../../../../lib/sys/udp/sender-address-cache.ts';
 
 /** Returns a distinct IP address for each number from 0 to 65535. */
 const senderIp = (number: number, isIpv6: boolean): Ip =>

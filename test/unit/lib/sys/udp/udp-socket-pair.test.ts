@@ -3,24 +3,24 @@ import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { type Family, type Ip, parseIp } from '../../../../../lib/core/ip.js';
-import { SocketAddress, type UnderlayPath } from '../../../../../lib/core/socket-address.js';
-import { Errno } from '../../../../../lib/sys/libc.js';
-import { NativeMemory } from '../../../../../lib/sys/native-memory.js';
-import { withNetns } from '../../../../../lib/sys/netns.js';
-import { PollSet } from '../../../../../lib/sys/poll.js';
-import { SOL_SOCKET, setIntSocketOption } from '../../../../../lib/sys/socket-options.js';
-import { GsoFailureTracker } from '../../../../../lib/sys/udp/gso-failure-tracker.js';
-import { ReceiveBatch } from '../../../../../lib/sys/udp/receive-batch.js';
-import { SendBatch } from '../../../../../lib/sys/udp/send-batch.js';
+import { type Family, type Ip, parseIp } from '../../../../../lib/core/ip.ts';
+import { SocketAddress, type UnderlayPath } from '../../../../../lib/core/socket-address.ts';
+import { Errno } from '../../../../../lib/sys/libc.ts';
+import { NativeMemory } from '../../../../../lib/sys/native-memory.ts';
+import { withNetns } from '../../../../../lib/sys/netns.ts';
+import { PollSet } from '../../../../../lib/sys/poll.ts';
+import { SOL_SOCKET, setIntSocketOption } from '../../../../../lib/sys/socket-options.ts';
+import { GsoFailureTracker } from '../../../../../lib/sys/udp/gso-failure-tracker.ts';
+import { ReceiveBatch } from '../../../../../lib/sys/udp/receive-batch.ts';
+import { SendBatch } from '../../../../../lib/sys/udp/send-batch.ts';
 import {
   ANY_ADDRESS,
   getPathMtu,
   selectSourceAddress,
   UdpSocketPair,
-} from '../../../../../lib/sys/udp/udp-socket-pair.js';
-import { requireIpv6, requireNetns } from '../../../../support/requirements.js';
-import { addNetns, addVethPair, sysctl } from '../netns-lab.js';
+} from '../../../../../lib/sys/udp/udp-socket-pair.ts';
+import { requireIpv6, requireNetns } from '../../../../support/requirements.ts';
+import { addNetns, addVethPair, sysctl } from '../netns-lab.ts';
 
 const FAMILIES = [4, 6] as const;
 const LOOPBACK = { 4: parseIp('127.0.0.1'), 6: parseIp('::1') };

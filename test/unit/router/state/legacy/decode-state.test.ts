@@ -1,16 +1,16 @@
 /** Tests reading recorded Weave Net 2 databases, including corrupt ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DecodeError } from '../../../../../lib/core/errors.js';
-import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../lib/core/numeric-ipv4.js';
-import { formatPeerName } from '../../../../../lib/core/peer-name.js';
-import { readBoltBucket } from '../../../../../router/state/legacy/boltdb-reader.js';
+import { DecodeError } from '../../../../../lib/core/errors.ts';
+import { formatIpv4, formatIpv4Cidr, type Ipv4 } from '../../../../../lib/core/numeric-ipv4.ts';
+import { formatPeerName } from '../../../../../lib/core/peer-name.ts';
+import { readBoltBucket } from '../../../../../router/state/legacy/boltdb-reader.ts';
 import {
   type LegacyRouterState,
   readLegacyRouterState,
-} from '../../../../../router/state/legacy/decode-state.js';
-import { fc } from '../../../../support/fast-check.js';
-import { legacyDatabase } from '../../../../support/original-database.js';
+} from '../../../../../router/state/legacy/decode-state.ts';
+import { fc } from '../../../../support/fast-check.ts';
+import { legacyDatabase } from '../../../../support/original-database.ts';
 
 /** Byte offsets of the two BoltDB meta records in the recorded files. */
 const META_AT = [16, 4096 + 16] as const;

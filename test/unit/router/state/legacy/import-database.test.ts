@@ -6,19 +6,19 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, utimesSync, writeFileSyn
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { type Cidr, parseCidr } from '../../../../../lib/core/ip.js';
-import { type Logger, silentLogger } from '../../../../../lib/core/log.js';
-import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.js';
-import { checkLegacyDatabase } from '../../../../../router/state/legacy/check-database-after-import.js';
+import { type Cidr, parseCidr } from '../../../../../lib/core/ip.ts';
+import { type Logger, silentLogger } from '../../../../../lib/core/log.ts';
+import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.ts';
+import { checkLegacyDatabase } from '../../../../../router/state/legacy/check-database-after-import.ts';
 import {
   importLegacyDatabase,
   readStoredRange,
-} from '../../../../../router/state/legacy/import-database.js';
-import { StateStore } from '../../../../../router/state/state-store.js';
-import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.js';
-import { SeededRandom } from '../../../../sim/world/seeded-random.js';
-import { newHealth, testEnv } from '../../../../support/env.js';
-import { legacyDatabase } from '../../../../support/original-database.js';
+} from '../../../../../router/state/legacy/import-database.ts';
+import { StateStore } from '../../../../../router/state/state-store.ts';
+import { IpamFileStore } from '../../../../../workloads/addresses/ipam-store.ts';
+import { SeededRandom } from '../../../../sim/world/seeded-random.ts';
+import { newHealth, testEnv } from '../../../../support/env.ts';
+import { legacyDatabase } from '../../../../support/original-database.ts';
 
 const RANGE = parseCidr('10.36.0.0/16');
 const NAME = parsePeerName('02:00:00:00:00:0a');

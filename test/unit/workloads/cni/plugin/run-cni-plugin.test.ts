@@ -4,16 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { CniError, type CniReply, type CniRequest } from '../../../../../lib/api/cni-endpoint.js';
+import { CniError, type CniReply, type CniRequest } from '../../../../../lib/api/cni-endpoint.ts';
 import {
   CNI_ROUTER_RESTART_WAIT_MS,
   CNI_ROUTER_WAIT_MS,
-} from '../../../../../lib/api/transport.js';
+} from '../../../../../lib/api/transport.ts';
 import {
   type CniPluginDeps,
   runCniPlugin,
-} from '../../../../../workloads/cni/plugin/run-cni-plugin.js';
-import { fc } from '../../../../support/fast-check.js';
+} from '../../../../../workloads/cni/plugin/run-cni-plugin.ts';
+import { fc } from '../../../../support/fast-check.ts';
 
 const ENV = {
   CNI_COMMAND: 'ADD',

@@ -7,8 +7,8 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { json } from 'node:stream/consumers';
 import { type TestContext, test } from 'node:test';
-import { CniErrorCode, type CniRequest } from '../../../../../lib/api/cni-endpoint.js';
-import { sendToRouter } from '../../../../../workloads/cni/plugin/send-to-router.js';
+import { CniErrorCode, type CniRequest } from '../../../../../lib/api/cni-endpoint.ts';
+import { sendToRouter } from '../../../../../workloads/cni/plugin/send-to-router.ts';
 
 const LIMIT_MS = 60_000;
 /** A request that is not ASCII, and needs several reads. */

@@ -1,15 +1,15 @@
 /** Tests the handling of malformed Kubernetes objects and out-of-order events. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { parseCidr } from '../../../../../../lib/core/ip.js';
-import { fc } from '../../../../../support/fast-check.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { parseCidr } from '../../../../../../lib/core/ip.ts';
+import { fc } from '../../../../../support/fast-check.ts';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
 const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });

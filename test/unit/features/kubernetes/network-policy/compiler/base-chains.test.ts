@@ -4,21 +4,21 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
 import {
   buildStaticChains,
   renderRuleset,
   renderRulesetChange,
-} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import { buildStartupRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/ruleset.js';
-import { parseIp } from '../../../../../../lib/core/ip.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { buildStartupRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/ruleset.ts';
+import { parseIp } from '../../../../../../lib/core/ip.ts';
 
 const NODE = 'n1';
 

@@ -5,26 +5,26 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import type { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
 import {
   compileNodeRuleset,
   PolicyCompiler,
-} from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
-import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
+import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   renderRuleset,
   renderRulesetChange,
-} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import {
   explainConnectionBetweenEndpoints,
   explainDrop,
-} from '../../../../../../features/kubernetes/network-policy/explain-verdicts.js';
-import type { PacketFlow } from '../../../../../../host/filter/parse-flow.js';
-import { parseCidr, parseIp } from '../../../../../../lib/core/ip.js';
-import { fake } from '../../../../../support/context.js';
-import { clusterFor } from '../../../../../support/policies/model/clusters.js';
-import type { PolicyText } from '../../../../../support/policies/model/specification.js';
+} from '../../../../../../features/kubernetes/network-policy/explain-verdicts.ts';
+import type { PacketFlow } from '../../../../../../host/filter/parse-flow.ts';
+import { parseCidr, parseIp } from '../../../../../../lib/core/ip.ts';
+import { fake } from '../../../../../support/context.ts';
+import { clusterFor } from '../../../../../support/policies/model/clusters.ts';
+import type { PolicyText } from '../../../../../support/policies/model/specification.ts';
 
 const OPTIONS = { allowMulticast: false };
 const CLIENT = '10.1.0.1';

@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { parseIp } from '../../../../../../lib/core/ip.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { parseIp } from '../../../../../../lib/core/ip.ts';
 
 function put(
   cluster: ClusterState,

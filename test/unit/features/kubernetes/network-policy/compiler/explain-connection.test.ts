@@ -1,10 +1,10 @@
 /** Tests that policy explanations match the test vectors and name the policies responsible. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
-import type { Protocol } from '../../../../../../host/filter/filter-rule.js';
-import { type Ip, parseIp } from '../../../../../../lib/core/ip.js';
-import { clusterOf, policyCases } from '../../../../../support/policies/model/clusters.js';
+import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.ts';
+import type { Protocol } from '../../../../../../host/filter/filter-rule.ts';
+import { type Ip, parseIp } from '../../../../../../lib/core/ip.ts';
+import { clusterOf, policyCases } from '../../../../../support/policies/model/clusters.ts';
 
 test('policy explanations give the expected verdict for every test vector', () => {
   let count = 0;

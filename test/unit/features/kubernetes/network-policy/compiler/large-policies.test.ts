@@ -3,13 +3,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Policy } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
-import { compilePolicy } from '../../../../../../features/kubernetes/network-policy/compiler/compile-policy.js';
+import type { Policy } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.ts';
+import { compilePolicy } from '../../../../../../features/kubernetes/network-policy/compiler/compile-policy.ts';
 import {
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { formatCidr } from '../../../../../../lib/core/ip.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { formatCidr } from '../../../../../../lib/core/ip.ts';
 
 /**
  * Returns the compiled exceptions of an ipBlock, or null if they cover the whole block and no rule

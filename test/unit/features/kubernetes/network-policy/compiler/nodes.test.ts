@@ -5,11 +5,11 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes/client/object-fields.js';
-import { NETWORK_NAME } from '../../../../../../features/kubernetes/client/second-network-annotation.js';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import { BRIDGE_ADDRESS_ANNOTATION } from '../../../../../../features/kubernetes/client/object-fields.ts';
+import { NETWORK_NAME } from '../../../../../../features/kubernetes/client/second-network-annotation.ts';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
 import {
   isPolicyForSecondNetwork,
   parseMultiNetworkPolicy,
@@ -17,16 +17,16 @@ import {
   parseNode,
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { renderRulesetChange } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { renderRulesetChange } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import {
   explainConnectionBetweenEndpoints,
   explainDrop,
-} from '../../../../../../features/kubernetes/network-policy/explain-verdicts.js';
-import type { PacketFlow } from '../../../../../../host/filter/parse-flow.js';
-import { parseCidr, parseIp } from '../../../../../../lib/core/ip.js';
-import { Ipv4ToIpv6Mapping } from '../../../../../../lib/core/ipv6-mapping.js';
-import { fake } from '../../../../../support/context.js';
+} from '../../../../../../features/kubernetes/network-policy/explain-verdicts.ts';
+import type { PacketFlow } from '../../../../../../host/filter/parse-flow.ts';
+import { parseCidr, parseIp } from '../../../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../../../lib/core/ipv6-mapping.ts';
+import { fake } from '../../../../../support/context.ts';
 
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
 

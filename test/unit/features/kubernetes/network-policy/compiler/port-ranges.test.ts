@@ -1,8 +1,8 @@
 /** Tests how the ports of one policy rule are merged into the ranges of an nftables rule. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { compilePolicyRule } from '../../../../../../features/kubernetes/network-policy/compiler/compile-policy.js';
-import { fc } from '../../../../../support/fast-check.js';
+import { compilePolicyRule } from '../../../../../../features/kubernetes/network-policy/compiler/compile-policy.ts';
+import { fc } from '../../../../../support/fast-check.ts';
 
 const portRange = fc
   .tuple(fc.integer({ min: 1, max: 20 }), fc.nat(10))

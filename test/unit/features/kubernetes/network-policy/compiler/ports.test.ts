@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PodPort } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
-import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.js';
+import type { PodPort } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.ts';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
+import { PolicyCompiler } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
   parseNamespace,
   parsePod,
   parsePolicy,
-} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import { renderRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.js';
-import { parsePodIdFromCniArgs } from '../../../../../../lib/api/cni-endpoint.js';
-import { parseIp } from '../../../../../../lib/core/ip.js';
-import { parseMac } from '../../../../../../lib/core/mac.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import { renderRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { parsePodIdFromCniArgs } from '../../../../../../lib/api/cni-endpoint.ts';
+import { parseIp } from '../../../../../../lib/core/ip.ts';
+import { parseMac } from '../../../../../../lib/core/mac.ts';
 
 const NODE = 'n1';
 const HASH = '0f1e2d3c4b5a46978877665544332211';

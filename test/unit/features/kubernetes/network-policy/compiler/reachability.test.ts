@@ -4,17 +4,17 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.js';
+import { ClusterState } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-state.ts';
 import {
   compileNodeRuleset,
   PolicyCompiler,
-} from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
-import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.js';
-import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.js';
-import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.js';
-import { parseIp } from '../../../../../../lib/core/ip.js';
-import { fc } from '../../../../../support/fast-check.js';
+} from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
+import { explainConnection } from '../../../../../../features/kubernetes/network-policy/compiler/explain-connection.ts';
+import { parsePod } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
+import type { ConnectionAttempt } from '../../../../../../host/filter/filter-rule.ts';
+import { parseIp } from '../../../../../../lib/core/ip.ts';
+import { fc } from '../../../../../support/fast-check.ts';
 import {
   type AddressPlan,
   arbitraryClusterModel,
@@ -22,13 +22,13 @@ import {
   clusterFor,
   PORTS,
   PROTOCOLS,
-} from '../../../../../support/policies/model/clusters.js';
+} from '../../../../../support/policies/model/clusters.ts';
 import {
   allowed,
   type ClusterModel,
   NAMESPACES,
-} from '../../../../../support/policies/model/specification.js';
-import { searchSize } from '../../../../../support/thoroughness.js';
+} from '../../../../../support/policies/model/specification.ts';
+import { searchSize } from '../../../../../support/thoroughness.ts';
 
 const IPV4: AddressPlan = {
   ips: Array.from({ length: 8 }, (_, index) => [`10.1.0.${index + 1}`]),

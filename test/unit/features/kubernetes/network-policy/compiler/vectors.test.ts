@@ -4,14 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { Pod } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.js';
-import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.js';
-import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.js';
+import type { Pod } from '../../../../../../features/kubernetes/network-policy/compiler/cluster-objects.ts';
+import { compileNodeRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/compiler.ts';
+import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
 import {
   placements,
   policyCases,
   statesOf,
-} from '../../../../../support/policies/model/clusters.js';
+} from '../../../../../support/policies/model/clusters.ts';
 
 for (const [placement, nodeOf] of placements) {
   test(`compiled policies give the expected verdict for every test vector (pod placement: ${placement})`, () => {

@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { readHostKey, storeHostKey } from '../../../../../../lib/api/join/io/host-key-file.js';
+import { readHostKey, storeHostKey } from '../../../../../../lib/api/join/io/host-key-file.ts';
 
 test('the host key is stored with mode 0600 and is ignored if its file is truncated', (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'host-key-'));

@@ -4,15 +4,15 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import { type AddressInfo, connect } from 'node:net';
 import { test } from 'node:test';
-import { errorCode } from '../../../../../../lib/core/errors.js';
+import { errorCode } from '../../../../../../lib/core/errors.ts';
 import {
   createRequestListener,
   type HttpApplication,
   type HttpRoute,
   sendResponse,
-} from '../../../../../../lib/core/http/io/http-routes.js';
-import { inject } from '../../../../../support/inject.js';
-import { waitFor } from '../../../../../support/wait.js';
+} from '../../../../../../lib/core/http/io/http-routes.ts';
+import { inject } from '../../../../../support/inject.ts';
+import { waitFor } from '../../../../../support/wait.ts';
 
 function application(routes: readonly HttpRoute[] = []) {
   const errors: string[] = [];
