@@ -3,9 +3,11 @@
  * Both builds run at the same time on separate hosts, and take turns test by test. The two results
  * of a test are therefore seconds apart, and their ratio hardly depends on the machine's load.
  */
+
 import { execFileSync } from 'node:child_process';
 import { cpSync, existsSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { projectRoot } from '../test/support/vectors.ts';
 import { benchmarkImpairedLinks } from './impaired.ts';
 import { type BenchmarkOverlayDeps, benchmarkOverlay } from './measure/measure-system.ts';
 import type { BenchOptions } from './options.ts';
@@ -14,13 +16,12 @@ import { BENCH_METRICS, type BenchMetricKey, listFailures } from './sample.ts';
 import type { SystemUnderTest } from './system.ts';
 import { createVariantOfBuild } from './systems/ours.ts';
 
-const PROJECT_ROOT = join(import.meta.dirname, '../..');
-const CACHE = join(PROJECT_ROOT, 'node_modules/.cache/bench-commits');
+const CACHE = join(projectRoot, 'node_modules/.cache/bench-commits');
 
 /** Builds a commit unless it is cached, and returns its `dist` directory. */
 export function buildCommit(commit: string): string {
   const git = (...args: string[]): string =>
-    execFileSync('git', args, { cwd: PROJECT_ROOT, encoding: 'utf8' }).trim();
+    execFileSync('git', args, { cwd: projectRoot, encoding: 'utf8' }).trim();
   const hash = git('rev-parse', '--verify', '--end-of-options', `${commit}^{commit}`);
   const cwd = join(CACHE, hash);
   const marker = join(cwd, '.built');
@@ -33,7 +34,7 @@ export function buildCommit(commit: string): string {
       execFileSync('npm', ['--silent', ...args], { cwd, stdio: 'inherit' });
     writeFileSync(marker, '');
   }
-  const aegis = join(PROJECT_ROOT, 'dist/aegis');
+  const aegis = join(projectRoot, 'dist/aegis');
   if (existsSync(aegis)) cpSync(aegis, join(cwd, 'dist/aegis'), { recursive: true });
   return join(cwd, 'dist');
 }

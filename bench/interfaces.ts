@@ -4,8 +4,9 @@
  *
  *   npm run bench -- interfaces [--against COMMIT] [--rounds N] [--check]
  */
-import { dirname } from 'node:path';
+
 import { parseProgramOptions } from '../lib/core/io/developer-tools.ts';
+import { DIST } from '../test/support/bundles.ts';
 import { bootDockerHosts } from '../test/support/lab/compose-hosts.ts';
 import { Lab } from '../test/support/lab/lab.ts';
 import type { WholeHost } from '../test/support/lab/whole-host.ts';
@@ -215,7 +216,7 @@ function evaluateTargets(small: Times): PerformanceTarget[] {
 
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 console.log(`The large network has ${LARGE.workloads} workloads and ${LARGE.rules} rules.\n`);
-const results = await measure(dirname(import.meta.dirname));
+const results = await measure(DIST);
 const targets = evaluateTargets(results[0]);
 console.log(`${formatResults(results)}\n\n${formatTargets(targets)}`);
 const { against } = options;

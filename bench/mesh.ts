@@ -3,7 +3,7 @@
  * Measures startup time, handshake time, memory usage and TCP throughput for a mesh of two routers.
  * With --real, the same run also measures Weave Net 2.
  *
- *   node dist/bench/mesh.js [--seconds 10] [--rounds 3] [--real PATH] [--json FILE] [--check]
+ *   node bench/mesh.ts [--seconds 10] [--rounds 3] [--real PATH] [--json FILE] [--check]
  */
 import { writeFileSync } from 'node:fs';
 import { availableParallelism, cpus } from 'node:os';

@@ -3,14 +3,14 @@
  * will be measured. Distribution packages can be years old and several times slower, so the results
  * must state when an older release was used.
  */
+
 import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync } from 'node:fs';
 import { basename, delimiter, dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { projectRoot } from '../test/support/vectors.ts';
 import type { CompetitorRelease } from './sample.ts';
 import type { SourceBuildSpec, SystemUnderTest } from './system.ts';
 
-const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /**
  * The directory in which the competing overlays are built. It is kept between benchmark runs, so an
  * overlay is rebuilt only when it has a new release.

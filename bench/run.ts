@@ -1,14 +1,14 @@
 #!/usr/bin/env node
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { errorText } from '../lib/core/errors.ts';
 /**
  * Implements `npm run bench`, which compares Weave Net with other overlays on one machine. The
  * benchmark measures each overlay in turn and then repeats, so that changes in background load
  * affect all overlays equally. See README.md.
  */
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { errorText } from '../lib/core/errors.ts';
+import { projectRoot } from '../test/support/vectors.ts';
 import { benchmarkAgainst } from './against.ts';
 import {
   benchmarkImpairedLinks,
@@ -54,7 +54,6 @@ import {
   selectSystemsUnderTest,
 } from './systems/system-list.ts';
 
-const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../..');
 /** The load average above which the benchmark warns that its results are unreliable. */
 const BUSY_LOAD = 0.5;
 /** The time reserved for the microbenchmarks at the end of a run. */

@@ -9,7 +9,7 @@ import { fetchNode } from '../deploy/package/fetch-npm-package.ts';
 import { ownRouter, type RouterKind } from '../test/support/lab/host.ts';
 
 /** The download cache, which `npm run package` also uses. */
-const RUNTIME_CACHE = join(import.meta.dirname, '../../dist-packages/runtimes');
+const RUNTIME_CACHE = join(import.meta.dirname, '../dist-packages/runtimes');
 
 /**
  * Returns the path of the Node binary that the packages contain, and downloads it on first use.

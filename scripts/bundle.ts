@@ -2,17 +2,17 @@
  * Bundles every program that `npm start` runs or installs, and writes the V8 code caches. Bundling
  * saves the router 20 MB of memory and a third of its startup CPU time.
  *
- * The bundler reads the TypeScript sources, because `npm start` does not run the compiler. A bundle
- * must therefore not load or start a file in `dist/` that is not written here.
+ * An installation has no sources, so a bundle must not load or start a file that is not written
+ * here.
  */
-import { copyFileSync, readFileSync } from 'node:fs';
+import { copyFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { isBuiltin } from 'node:module';
 import { dirname, join } from 'node:path';
 import { type BuildOptions, build, type Plugin, stop } from 'esbuild';
 import { CACHED_BUNDLES, writeCodeCaches } from '../deploy/package/executables.ts';
 
-const dist = dirname(import.meta.dirname);
-const root = dirname(dist);
+const root = dirname(import.meta.dirname);
+const dist = join(root, 'dist');
 
 /**
  * The packages that stay outside the bundles, because they load native code from their own
@@ -105,6 +105,10 @@ const bundleRouterLibraries: Plugin = {
   setup(bundler) {
     // The router pushes no metrics, and this module would load Node's TLS and HTTPS modules.
     bundler.onLoad({ filter: /\/prom-client\/lib\/pushgateway\.js$/ }, () => ({ contents: '' }));
+    bundler.onLoad({ filter: /\/fastdp\/io\/data-plane-thread\.ts$/ }, ({ path }) => ({
+      contents: readFileSync(path, 'utf8').replace('plane.worker.ts', 'plane.worker.js'),
+      loader: 'ts',
+    }));
     // Put the YAML library, which is otherwise required at run time, into the code cache.
     bundler.onLoad({ filter: /\/lib\/api\/io\/config-file\.ts$/ }, ({ path }) => ({
       contents: readFileSync(path, 'utf8').replace('createRequire(import.meta.url)', 'require'),
@@ -113,8 +117,16 @@ const bundleRouterLibraries: Plugin = {
   },
 };
 
-const FOR_NODE = {
+const BUNDLE = {
   bundle: true,
+  absWorkingDir: root,
+  // esbuild would ignore a tsconfig.json in the npm package, which is inside node_modules.
+  tsconfigRaw: { compilerOptions: { verbatimModuleSyntax: true, alwaysStrict: true } },
+  logLevel: 'warning',
+} as const satisfies BuildOptions;
+
+const FOR_NODE = {
+  ...BUNDLE,
   platform: 'node',
   format: 'esm',
   target: 'node26',
@@ -123,7 +135,6 @@ const FOR_NODE = {
   minifyWhitespace: true,
   legalComments: 'none',
   lineLimit: 200,
-  logLevel: 'warning',
 } as const satisfies BuildOptions;
 
 // Each of these bundles is one function, which lib/core/io/code-cache.ts calls. Unlike a module, a
@@ -147,7 +158,6 @@ for (const { path, source, lazySources } of CACHED_BUNDLES) {
 await build({
   ...FOR_NODE,
   entryPoints: { 'router/main': 'router/weaver.ts', 'cli/weave': 'cli/weave.ts' },
-  absWorkingDir: root,
   outdir: dist,
 });
 
@@ -160,12 +170,12 @@ await build({
     'router/uninstall-node.ts',
     'cli/activate-package-main.ts',
     'scripts/install.ts',
+    'scripts/npm-command.ts',
     'scripts/start.ts',
     'scripts/stop.ts',
     'scripts/demo*.ts',
     'scripts/write-code-cache.ts',
   ],
-  absWorkingDir: root,
   outbase: root,
   outdir: dist,
   // The data plane needs this package only if the host has no native libsodium.
@@ -179,43 +189,38 @@ await build({
 // Every Kubernetes node loads the protobuf library. As a bundle of its own, it needs less memory
 // than as separate modules, and costs other hosts nothing.
 await build({
+  ...FOR_NODE,
   stdin: {
     contents: "export * from '@bufbuild/protobuf'; export * from '@bufbuild/protobuf/codegenv2';",
     resolveDir: root,
   },
   outfile: join(dist, 'router/protobuf.cjs'),
-  bundle: true,
-  platform: 'node',
   format: 'cjs',
-  target: 'node26',
-  minifyWhitespace: true,
-  lineLimit: 200,
-  logLevel: 'warning',
 });
 
 // Bundle the CNI plugin, which is copied to Kubernetes nodes as one file. Node starts a CommonJS
 // program faster than an ES module.
 await build({
+  ...BUNDLE,
   entryPoints: [join(root, 'workloads/cni/plugin/weave-net.ts')],
   outfile: join(dist, 'workloads/cni/plugin/weave-net.cjs'),
-  bundle: true,
   platform: 'node',
   format: 'cjs',
   target: 'node26',
-  logLevel: 'warning',
 });
 
 // Bundle the dashboard; see features/dashboard/README.md.
 await build({
+  ...BUNDLE,
   entryPoints: ['app.tsx', 'style.css'].map((file) =>
     join(root, 'features/dashboard/browser', file),
   ),
   outdir: join(dist, 'features/dashboard/browser'),
-  bundle: true,
   format: 'esm',
   target: 'es2022',
+  jsx: 'automatic',
+  jsxImportSource: 'preact',
   minify: true,
-  logLevel: 'warning',
 });
 copyFileSync(
   join(root, 'features/dashboard/browser/index.html'),
@@ -227,20 +232,16 @@ copyFileSync(
 await stop();
 writeCodeCaches(process.execPath, dist);
 
-// For `npm run coverage`, run the router and the CLI from their separate modules. In a bundle, code
+// For `npm run coverage`, run the router and the CLI from their sources. In a bundle, code
 // that the bundler has left out would count as covered.
 if (process.env['NODE_V8_COVERAGE'] !== undefined) {
-  await build({
-    entryPoints: [
-      { in: 'router/main.ts', out: 'router/main' },
-      { in: 'router/clean-up-main.ts', out: 'router/clean-up-main' },
-      { in: 'cli/main.ts', out: 'cli/weave' },
-    ],
-    absWorkingDir: root,
-    outdir: dist,
-    banner: { js: '#!/usr/bin/env node' },
-    format: 'esm',
-    sourcemap: true,
-    logLevel: 'warning',
-  });
+  for (const [program, source] of [
+    ['router/main', 'router/main'],
+    ['router/clean-up-main', 'router/clean-up-main'],
+    ['cli/weave', 'cli/main'],
+  ])
+    writeFileSync(
+      join(dist, `${program}.js`),
+      `#!/usr/bin/env node\nimport '../../${source}.ts';\n`,
+    );
 }

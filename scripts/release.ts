@@ -26,8 +26,8 @@ import { errorText } from '../lib/core/errors.ts';
 import { parseProgramOptions } from '../lib/core/io/developer-tools.ts';
 import { sh } from '../lib/core/shell.ts';
 
-const dist = dirname(import.meta.dirname);
-const root = dirname(dist);
+const root = dirname(import.meta.dirname);
+const dist = join(root, 'dist');
 const out = join(root, 'dist-release');
 parseProgramOptions({ options: {} });
 /**
@@ -77,7 +77,7 @@ function release(): void {
     throw new Error('the working tree has uncommitted changes; commit them first');
   }
   const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
-  // scripts/build-version.mjs cannot place development builds around other kinds of prerelease.
+  // scripts/build-version.ts cannot place development builds around other kinds of prerelease.
   if (!/^\d+\.\d+\.\d+(-rc\.\d+)?$/.test(version)) {
     throw new Error(`the version in package.json must be X.Y.Z or X.Y.Z-rc.N, not ${version}`);
   }

@@ -1,37 +1,54 @@
 #!/usr/bin/env node
 /**
- * The `weave` command of the npm package. Before `launch` and `join`, it does what a deb's
- * installation does: it installs the tools and the service, or upgrades them. npm itself runs no
- * script of this package.
+ * The `weave` command of the npm package, which builds the programs on first use. It is JavaScript,
+ * because Node does not run TypeScript that is inside node_modules.
+ *
+ * The package has no script that builds it, because npm 11 then fails to install it globally from
+ * Git; see README.md in this directory.
  */
 import { spawnSync } from 'node:child_process';
-import { readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { findOwnProgram } from './own-commands.mjs';
-import { fail, prepareStart } from './prepare-start.mjs';
-import { isSupportedNode } from './supported-node.mjs';
+import { accessSync, constants, cpSync, existsSync, statSync, symlinkSync } from 'node:fs';
+import { homedir } from 'node:os';
+import { join } from 'node:path';
+import { fileURLToPath, pathToFileURL } from 'node:url';
+import { fail, findNodeProblem } from './supported-node.mjs';
 
 // Setting the title replaces this process's own command line, which may contain a secret.
 process.title = 'weave';
 
-const root = dirname(dirname(fileURLToPath(import.meta.url)));
-const { engines } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
-if (!isSupportedNode(engines.node))
-  fail(`Node ${process.versions.node} is too old; Weave Net needs ${engines.node}.`);
+/** @param {string} directory */
+const isBuilt = (directory) => existsSync(join(directory, 'dist/.sources'));
 
-const args = process.argv.slice(2);
-const command = args.find((arg, i) => !/^-/.test(arg) && !/^--(socket|output)$/.test(args[i - 1]));
-const changesNothing = args.some((arg) =>
-  /^(-h|--help|--(check-config|print-[a-z-]+)(=.*)?)$/.test(arg),
-);
-if (['launch', 'join'].includes(command) && !changesNothing) {
-  await prepareStart(root, args[0] === 'launch' ? args.slice(1) : args);
-  // Standard input may contain a join token, and a script may be reading standard output.
-  const installer = [join(root, 'dist/scripts/install.js')];
-  const { status } = spawnSync(process.execPath, installer, { stdio: ['ignore', 2, 2] });
-  if (status !== 0) process.exit(status ?? 1);
+/**
+ * Returns `root`, or a copy in this user's cache if another user has installed the package.
+ * @param {string} root
+ */
+function provideWritableTree(root) {
+  try {
+    accessSync(root, constants.W_OK);
+    return root;
+  } catch {
+    const { ctimeMs } = statSync(join(root, 'package.json'));
+    const copy = join(homedir(), `.cache/weave-net/npm-package-${ctimeMs}`);
+    const modules = join(root, 'node_modules');
+    if (!existsSync(join(copy, 'node_modules'))) {
+      const skipped = [modules, join(root, 'dist')];
+      cpSync(root, copy, { recursive: true, filter: (path) => !skipped.includes(path) });
+      symlinkSync(modules, join(copy, 'node_modules'));
+    }
+    return copy;
+  }
 }
-const program = findOwnProgram();
-if (program !== 'weave') process.env.WEAVE_INVOKED_AS = program;
-await import(args[0] === 'uninstall' ? '../dist/scripts/stop.js' : '../dist/cli/weave.js');
+
+const problem = findNodeProblem();
+if (problem !== null) fail(problem);
+const installed = join(fileURLToPath(import.meta.url), '../..');
+const root = isBuilt(installed) ? installed : provideWritableTree(installed);
+if (!isBuilt(root)) {
+  const hook = ['--disable-warning=ExperimentalWarning', '--import=./scripts/strip-types.mjs'];
+  const argv = ['.', process.execPath, ...hook, 'scripts/build.ts'];
+  // Standard input may contain a join token, and a script may be reading standard output.
+  const { status, error } = spawnSync('flock', argv, { cwd: root, stdio: ['ignore', 2, 2] });
+  if (status !== 0) fail(`Weave Net could not be built: ${error ?? 'see the errors above'}.`);
+}
+await import(pathToFileURL(join(root, 'dist/scripts/npm-command.js')).href);

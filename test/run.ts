@@ -3,29 +3,33 @@
  * Selects test files, runs them concurrently with Node's test runner, and prints a summary. `npm
  * test -- --help` lists the arguments.
  */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { availableParallelism, tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runner/attempts.ts';
 import { explore } from './runner/explore.ts';
+import { Checkout } from './runner/inputs.ts';
 import { isolation } from './runner/isolation.ts';
+import { declaredTools, planJobs, STAGES, selectFiles, type TestJob } from './runner/plan.ts';
+import { lint, provideTools } from './runner/prepare.ts';
 import {
-  compiledTestPath,
-  declaredTools,
-  planJobs,
-  STAGES,
-  selectFiles,
-  type TestJob,
-} from './runner/plan.ts';
-import { describeResult, describeTotals, listExceptions, listIncomplete } from './runner/report.ts';
+  describeResult,
+  describeTotals,
+  listExceptions,
+  listIncomplete,
+  renderReport,
+} from './runner/report.ts';
 import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.ts';
-import { SavedRun } from './runner/saved-run.ts';
+import { SavedResults } from './runner/saved-results.ts';
 import { sharedProcessSource } from './runner/shared-process.ts';
-import { prepareTestProcesses, runTestFile } from './runner/test-file.ts';
+import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.ts';
+import { testArguments, testPath } from './runner/test-names.ts';
+import { readToolVersions } from './runner/tool-versions.ts';
 import { requirePrograms } from './support/cluster/programs.ts';
 import { defaultEngineName, type EngineName, findEngine } from './support/lab/docker-engines.ts';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.ts';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.ts';
+import { TOOL_CACHE } from './support/tool-cache.ts';
 import { projectRoot } from './support/vectors.ts';
 
 const ISOLATION_NOTES = {
@@ -42,6 +46,9 @@ const NARROWING_VARIABLES = [
 /** The engine for the stages that `npm run verify` adds to CI, which has no time to build it. */
 const CURRENT_DOCKER: EngineName = '29';
 
+const REPORT_PATH = join(projectRoot, '.tmp/verify/report.md');
+const EXIT_CODES = { passed: 0, failed: 1, usage: 2, outOfTime: 3 } as const;
+
 /** The directory of the generated files that run several test files in one process. */
 const sharedEntries = mkdtempSync(join(tmpdir(), 'wt-'));
 process.on('exit', () => rmSync(sharedEntries, { recursive: true }));
@@ -50,9 +57,9 @@ const countFiles = (count: number): string => `${count} ${count === 1 ? 'file' :
 
 /** Returns the path of the test file that runs a job. */
 function entryFileOf({ name, files }: TestJob): string {
-  if (files.length === 1) return compiledTestPath(name);
+  if (files.length === 1) return testPath(name);
   const path = join(sharedEntries, `${name.replace(/\W/g, '-')}.test.mjs`);
-  writeFileSync(path, sharedProcessSource(files.map(compiledTestPath)));
+  writeFileSync(path, sharedProcessSource(files.map(testPath)));
   return path;
 }
 
@@ -66,7 +73,7 @@ function buildSharedTools(files: readonly string[]): void {
 
 /**
  * Runs two jobs per CPU: one that computes and one that has hosts. The latter spend half their time
- * waiting, so more of them run once the others have finished. Clusters have a stage of their
+ * waiting, so more of them run once the others have finished. Large jobs have stages of their
  * own, in which one more than the number of CPUs run at a time.
  */
 async function runConcurrently(
@@ -74,7 +81,7 @@ async function runConcurrently(
   run: (job: TestJob) => Promise<void>,
 ): Promise<void> {
   const queueOf = (kind: TestJob['kind']) => jobs.filter((job) => job.kind === kind);
-  const [computing, hosts, clusters] = [queueOf('computing'), queueOf('hosts'), queueOf('cluster')];
+  const [computing, hosts, large] = [queueOf('computing'), queueOf('hosts'), queueOf('large')];
   const work = async (...queues: TestJob[][]): Promise<void> => {
     const next = () => queues.find((queue) => queue.length > 0)?.shift();
     for (let job = next(); job !== undefined; job = next()) await run(job);
@@ -83,9 +90,9 @@ async function runConcurrently(
     Array.from({ length: availableParallelism() }, () => work(...queues));
   const cpuWorkers = perCpu(computing);
   await Promise.all([
-    work(clusters),
+    work(large),
     ...perCpu(hosts, computing),
-    ...cpuWorkers.map((done) => done.then(() => work(hosts, clusters))),
+    ...cpuWorkers.map((done) => done.then(() => work(hosts, large))),
     Promise.race(cpuWorkers).then(() => work(hosts)),
   ]);
   await work(queueOf('alone'));
@@ -95,36 +102,37 @@ async function runConcurrently(
 async function runStages(
   files: readonly string[],
   attempts: Attempt[],
-  { verbose, mode }: RunOptions,
-  saved: SavedRun | null,
+  { verbose, mode, minutes }: RunOptions,
+  saved: SavedResults | null,
 ): Promise<void> {
   let finishedFiles = 0;
-  // A failure is saved before its file ends, so that an interruption cannot erase it.
-  const failing = new Map<TestJob, Attempt>();
-  const save = () => saved?.save([...attempts, ...failing.values()]);
+  const isTimeUp = (): boolean => process.uptime() > minutes * 60;
   const run = async (job: TestJob, isRetry = false): Promise<void> => {
-    const result = await runTestFile(entryFileOf(job), (partial) => {
-      failing.set(job, { ...partial, job, isRetry });
-      save();
-    });
-    failing.delete(job);
+    if (isTimeUp()) return;
+    if (isRetry) console.log(`Retrying ${job.name} alone.`);
+    const first = attempts.find((attempt) => attempt.job === job);
+    const save = (result: FileResult): void => {
+      const attempt = { ...result, job, isRetry };
+      saved?.save(first === undefined ? [attempt] : [first, attempt]);
+    };
+    // A failure is saved before its file ends, so that an interruption cannot erase it.
+    const result = await runTestFile(entryFileOf(job), testArguments(job.name), save);
+    save(result);
     attempts.push({ ...result, job, isRetry });
     if (!isRetry) finishedFiles += job.files.length;
     if (verbose || hasFailed(result)) console.log(`\n${result.output.trimEnd()}`);
     console.log(`${finishedFiles}/${files.length} ${describeResult(job.name, result)}`);
-    save();
   };
   const planned = planJobs(files);
   for (const stage of STAGES) {
+    if (isTimeUp()) return;
     const jobs = planned.filter((job) => job.stage === stage);
     if (mode === 'verify' && stage === 'e2e') process.env['DOCKER_ENGINE'] = CURRENT_DOCKER;
     if (mode !== 'test' && jobs.length > 0) console.log(`Starting the stage "${stage}".`);
     buildSharedTools(jobs.flatMap((job) => job.files));
     await runConcurrently(jobs, run);
-    for (const job of chooseRetries(attempts).filter((job) => job.stage === stage)) {
-      console.log(`Retrying ${job.name} alone.`);
+    for (const job of chooseRetries(attempts).filter((job) => job.stage === stage))
       await run(job, true);
-    }
     const failures = decisiveAttempts(attempts).filter(hasFailed);
     if (mode !== 'test' && failures.some(({ job }) => job.stage === 'short')) {
       console.log('The short suite failed, so the other stages do not run.');
@@ -133,35 +141,54 @@ async function runStages(
   }
 }
 
-/** Returns where to save the results. CI gives `npm run verify` a start, but never overwrites it. */
-function openSavedRun({ mode }: RunOptions): SavedRun | null {
-  if (mode === 'test') return null;
-  const all = selectFiles({ groups: GROUPS, only: '', suite: 'release' });
-  const saved = new SavedRun(projectRoot, all.length);
-  return mode === 'verify' || saved.load().length === 0 ? saved : null;
-}
-
-/** Runs the files that have no saved result, and prints a summary. Returns whether all passed. */
-async function runAndSummarise(selected: readonly string[], options: RunOptions): Promise<boolean> {
-  const { mode, suite } = options;
-  const saved = openSavedRun(options);
-  const attempts = saved?.load() ?? [];
-  const finished = new Set(attempts.flatMap(({ job }) => job.files));
-  const files = selected.filter((name) => !finished.has(name));
-  if (finished.size > 0) {
-    console.log(
-      `Keeping the results of ${countFiles(finished.size)}, which ran on the same code. To discard them, delete .tmp/verify/.`,
-    );
-  }
+/** Runs the files that `attempts` has no result for, prints a summary, and returns the exit code. */
+async function runAndSummarise(
+  selected: readonly string[],
+  options: RunOptions,
+  attempts: Attempt[] = [],
+  saved: SavedResults | null = null,
+): Promise<number> {
+  const listRemaining = (): string[] => [
+    ...new Set(selected).difference(new Set(attempts.flatMap(({ job }) => job.files))),
+  ];
+  const files = listRemaining();
+  if (files.length < selected.length)
+    console.log(`Keeping the results of ${countFiles(selected.length - files.length)}.`);
   console.log(`Running ${countFiles(files.length)}${ISOLATION_NOTES[isolation().kind]}.`);
   await runStages(files, attempts, options, saved);
-  const incomplete = mode === 'test' ? [] : listIncomplete(attempts);
+  const incomplete = options.mode === 'test' ? [] : listIncomplete(attempts);
   console.log(
     ['', ...listExceptions(attempts), ...incomplete, describeTotals(attempts)].join('\n'),
   );
-  if (suite === 'short') console.log('This was the short suite. test/README.md lists the others.');
-  if (mode === 'verify') console.log(saved?.describeReport());
-  return incomplete.length === 0 && !decisiveAttempts(attempts).some(hasFailed);
+  if (options.suite === 'short')
+    console.log('This was the short suite. test/README.md lists the others.');
+  if (incomplete.length > 0 || decisiveAttempts(attempts).some(hasFailed)) return EXIT_CODES.failed;
+  const remaining = listRemaining().length;
+  if (remaining === 0) return EXIT_CODES.passed;
+  console.log(
+    `The time is up, with ${countFiles(remaining)} left. Repeat the command to continue.`,
+  );
+  return EXIT_CODES.outOfTime;
+}
+
+/** Runs CI or the release check. Both save their results, but CI uses none of the earlier ones. */
+async function runGate(selected: readonly string[], options: RunOptions): Promise<number> {
+  const checkout = new Checkout(projectRoot);
+  const code = checkout.describe();
+  const saved = new SavedResults(join(TOOL_CACHE, 'results'), checkout, await readToolVersions());
+  if (options.mode === 'ci') return await runAndSummarise(selected, options, [], saved);
+  const all = selectFiles({ groups: GROUPS, only: '', suite: 'release' });
+  const attempts = saved.load(all);
+  const exitCode = await runAndSummarise(selected, options, attempts, saved);
+  for (const { job } of decisiveAttempts(attempts).filter(hasFailed))
+    console.log(
+      `${job.name} stays failed until an input changes, or you delete ${saved.findPath(job.name)}.`,
+    );
+  const report = renderReport(code, all, attempts);
+  mkdirSync(dirname(REPORT_PATH), { recursive: true });
+  writeFileSync(REPORT_PATH, report);
+  console.log(`${report.split('\n')[0]}\nThe report is in ${REPORT_PATH}.`);
+  return exitCode;
 }
 
 function setTestVariables({ mode, thorough, inKernel, underlay }: RunOptions): void {
@@ -175,8 +202,8 @@ function setTestVariables({ mode, thorough, inKernel, underlay }: RunOptions): v
   process.env['PATH'] += ':/usr/sbin:/sbin';
 }
 
-/** Runs the selected tests. Returns whether they passed. */
-function main(options: RunOptions): Promise<boolean> {
+/** Runs the selected tests, and returns the exit code. */
+async function main(options: RunOptions): Promise<number> {
   const { groups, only, mode, minutes } = options;
   const selected = selectFiles(options);
   if (selected.length === 0) {
@@ -184,15 +211,19 @@ function main(options: RunOptions): Promise<boolean> {
       `this command has no file in ${groups.join(', ')} with "${only}" in its path`,
     );
   }
+  if (mode === 'ci' || mode === 'verify') lint();
+  await provideTools(selected, options);
   setTestVariables(options);
   prepareTestProcesses();
-  return mode === 'explore' ? explore(selected, minutes) : runAndSummarise(selected, options);
+  if (mode === 'explore')
+    return EXIT_CODES[(await explore(selected, minutes)) ? 'passed' : 'failed'];
+  return await (mode === 'test' ? runAndSummarise : runGate)(selected, options);
 }
 
 try {
-  process.exitCode = (await main(parseRunOptions(process.argv.slice(2)))) ? 0 : 1;
+  process.exitCode = await main(parseRunOptions(process.argv.slice(2)));
 } catch (error) {
   if (!(error instanceof UsageError)) throw error;
   console.error(`${error.message}; see 'npm test -- --help'`);
-  process.exitCode = 2;
+  process.exitCode = EXIT_CODES.usage;
 }

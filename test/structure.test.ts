@@ -38,13 +38,14 @@ function assertNone(violations: readonly string[]): void {
 const imports = files
   .filter(({ path }) => isProduct(path))
   .flatMap(({ path, text }) =>
-    [...text.matchAll(/(?:from |import\(?\s*)'(\.[^']+\.js)'/g)].map(([, specifier = '']) => ({
+    [...text.matchAll(/(?:from |import\(?\s*)'(\.[^']+\.tsx?)'/g)].map(([, specifier = '']) => ({
       path,
       imported: join(dirname(path), specifier),
     })),
   );
 
 test('every import follows the rules in import-rules.ts', () => {
+  assert.ok(imports.length > 0);
   const wrong = imports.filter(({ path, imported }) => !mayImport(path, imported));
   assertNone(wrong.map(({ path, imported }) => `${path} imports ${imported}`));
 });
@@ -64,11 +65,11 @@ test('a feature can be imported by neither another feature nor the layers below 
   assert.ok(features.length > 1);
   for (const feature of features) {
     for (const importer of [...features, 'workloads', 'host', 'mesh', 'lib/core', 'cli']) {
-      const isAllowed = mayImport(`${importer}/a.ts`, `${feature}/index.js`);
+      const isAllowed = mayImport(`${importer}/a.ts`, `${feature}/index.ts`);
       assert.equal(isAllowed, importer === feature, `${importer} -> ${feature}`);
     }
-    assert.ok(mayImport('router/a.ts', `${feature}/index.js`));
-    assert.ok(!mayImport('router/a.ts', `${feature}/internal.js`));
+    assert.ok(mayImport('router/a.ts', `${feature}/index.ts`));
+    assert.ok(!mayImport('router/a.ts', `${feature}/internal.ts`));
   }
 });
 
@@ -82,7 +83,7 @@ test('the diagram in ARCHITECTURE.md names every top-level directory and feature
 test('the entries of a source directory, subdirectories included, have no import cycles', () => {
   // An import connects two entries of the deepest directory that contains both files.
   const edges = imports.map(({ path, imported }) => {
-    const from = path.replace(/\.tsx?$/, '.js').split('/');
+    const from = path.split('/');
     const to = imported.split('/');
     const depth = from.findIndex((name, index) => name !== to[index]) + 1;
     return { from: from.slice(0, depth).join('/'), to: to.slice(0, depth).join('/'), path };

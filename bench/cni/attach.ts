@@ -5,12 +5,11 @@
  * network policy on every pod. It then compares the time until pods are Ready on a kubeadm node
  * (ready.ts), and exits with status 1 if that time or the plugin's CPU time misses its goal.
  *
- *    node dist/bench/cni/attach.js [--rounds 3] [--pods 20] [--only reference,weave-net]
+ *    node bench/cni/attach.ts [--rounds 3] [--pods 20] [--only reference,weave-net]
  *      [--no-cluster] [--json FILE]
  */
 import { existsSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
 import { WEAVE_NET } from '../../test/support/lab/cni.ts';
 import type { Host } from '../../test/support/lab/host.ts';
@@ -26,7 +25,7 @@ import type {
 } from './driver.ts';
 import { measureTimeToReady } from './ready.ts';
 
-const here = dirname(fileURLToPath(import.meta.url));
+const here = import.meta.dirname;
 const REFERENCE = '/usr/lib/cni';
 const DRIVER_TIMEOUT_MS = 600_000;
 /** The highest acceptable ratio of the plugin's CPU time in an ADD to that of `node -e 0`. */
@@ -130,7 +129,7 @@ async function compareCalls(lab: Lab): Promise<void> {
   const contenders = listPlugins(host).filter(({ label }) => chosen.includes(label));
   const labels = contenders.map(({ label }) => label);
   const input: CniDriverInput = { contenders, pods, rounds: Number(options.rounds) };
-  const driver = [process.execPath, join(here, 'driver.js')];
+  const driver = [process.execPath, join(here, 'driver.ts')];
   const { code, stdout, stderr } = await lab.exec(host.netns, driver, {
     input: JSON.stringify(input),
     timeoutMs: DRIVER_TIMEOUT_MS,

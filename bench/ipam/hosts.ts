@@ -4,7 +4,7 @@
  * from a cold start to the first address. With --real, the same run also measures Weave Net 2. The
  * last table shows how latency depends on the number of allocated addresses (full-table.ts).
  *
- *    node dist/bench/ipam/hosts.js [--rounds 3] [--count 1000] [--real PATH] [--json FILE]
+ *    node bench/ipam/hosts.ts [--rounds 3] [--count 1000] [--real PATH] [--json FILE]
  */
 import { once } from 'node:events';
 import { writeFileSync } from 'node:fs';

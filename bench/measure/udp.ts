@@ -1,15 +1,14 @@
 /** Measures the UDP frame rate and packet loss between two workloads. */
 import { readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { fileURLToPath } from 'node:url';
 import type { Lab } from '../../test/support/lab/lab.ts';
 import { waitFor } from '../../test/support/wait.ts';
 import type { RunningSystemUnderTest } from '../system.ts';
 import { readCpuTime } from './processor.ts';
 import type { UdpReceiverReport, UdpSenderReport } from './udp-agent.ts';
 
-export const UDP_AGENT_PATH = join(dirname(fileURLToPath(import.meta.url)), 'udp-agent.js');
+export const UDP_AGENT_PATH = join(import.meta.dirname, 'udp-agent.ts');
 const READY_DEADLINE_MS = 10_000;
 const END_LIMIT_MS = 20_000;
 /** The combined size of the Ethernet, IPv4 and UDP headers, excluding the Ethernet FCS. */

@@ -8,8 +8,9 @@ import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { WEAVER } from '../../test/support/bundles.ts';
 import { PASSWORD } from '../../test/support/e2e.ts';
-import { type Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.ts';
+import { type Host, ownRouter, type RouterKind } from '../../test/support/lab/host.ts';
 import { Lab } from '../../test/support/lab/lab.ts';
 import { switchedHosts } from '../../test/support/lab/topologies.ts';
 import { fetchShippedNode } from '../shipped-router.ts';
@@ -17,8 +18,8 @@ import { summariseProfile } from './profile-summary.ts';
 import { ALLOCATION_CIDR, MEMBER_UNDERLAY, REMOVED_MEMBER } from './simulated-member.ts';
 import { listDifferences } from './verify.ts';
 
-const NETWORK_PROCESS = fileURLToPath(new URL('network-process.js', import.meta.url));
-const PROBE = new URL('router-probe.js', import.meta.url).href;
+const NETWORK_PROCESS = fileURLToPath(new URL('network-process.ts', import.meta.url));
+const PROBE = new URL('router-probe.ts', import.meta.url).href;
 /**
  * The router counts as idle when the event loop stalls of the last QUIET_MS have used less than
  * QUIET_CPU_MS of CPU time in total.

@@ -4,7 +4,7 @@
  * connected in memory and forward frames while heartbeats and timers run. V8's young generation is
  * made large enough to avoid garbage collection, so heap growth equals the total allocated.
  *
- *   node --expose-gc --min-semi-space-size=... allocation.js
+ *   node --expose-gc --min-semi-space-size=... allocation.ts
  */
 import { spawnSync } from 'node:child_process';
 import { PerformanceObserver } from 'node:perf_hooks';

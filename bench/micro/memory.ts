@@ -4,8 +4,7 @@
  * without peers and with 100 idle peers. The peers all run in one process in a separate network
  * namespace; see peers-child.ts.
  */
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { Host } from '../../test/support/lab/host.ts';
 import { Lab } from '../../test/support/lab/lab.ts';
 import { holdFor, waitFor } from '../../test/support/wait.ts';
@@ -13,7 +12,7 @@ import { readProcessMemory } from '../measure/processor.ts';
 import { shippedRouter } from '../shipped-router.ts';
 import type { RouterMemoryReport } from './run.ts';
 
-const CHILD = join(dirname(fileURLToPath(import.meta.url)), 'peers-child.js');
+const CHILD = join(import.meta.dirname, 'peers-child.ts');
 const PEERS = 100;
 const NETWORK = '198.51.100';
 const ROUTER_IP = '198.51.100.254';

@@ -2,13 +2,12 @@
  * Runs each microbenchmark in its own process, so that they don't share a heap, and collects the
  * results.
  */
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { run } from '../../test/support/shell.ts';
 import type { ProcessMemory } from '../measure/parse.ts';
 import type { MicrobenchmarkResults } from '../report/targets.ts';
 
-const scriptDir = dirname(fileURLToPath(import.meta.url));
+const scriptDir = import.meta.dirname;
 const LIMIT_MS = 150_000;
 
 /** The per-packet cost of one data path stage. */
@@ -66,13 +65,13 @@ export async function runMicrobenchmarks(
       return null;
     }
   };
-  const stages = (await attempt<DataPathStageCost[]>('stages.js')) ?? [];
+  const stages = (await attempt<DataPathStageCost[]>('stages.ts')) ?? [];
   for (const { stage, nanoseconds } of stages) {
     lines.push(`  ${stage.padEnd(34)}${nanoseconds.toFixed(0).padStart(7)} ns per packet`);
   }
-  const heap = await attempt<{ nacl: number; others: number }>('allocation.js', ['--expose-gc']);
-  const memory = await attempt<RouterMemoryReport>('memory.js');
-  const handshake = await attempt<HandshakeCost>('handshake.js');
+  const heap = await attempt<{ nacl: number; others: number }>('allocation.ts', ['--expose-gc']);
+  const memory = await attempt<RouterMemoryReport>('memory.ts');
+  const handshake = await attempt<HandshakeCost>('handshake.ts');
   if (handshake !== null) {
     const [both, kem, rejection] = Object.values(handshake).map((ms: number) => ms.toFixed(2));
     lines.push(`  handshake CPU time: ${both} ms for both peers, including ${kem} ms for ML-KEM`);

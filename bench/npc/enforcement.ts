@@ -4,7 +4,7 @@
  * from an API server change to the nftables commit, the RTT, the connection setup time and memory
  * usage.
  *
- *   node dist/bench/npc/enforcement.js [--changes 100] [--json FILE]
+ *   node bench/npc/enforcement.ts [--changes 100] [--json FILE]
  */
 import { writeFileSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';

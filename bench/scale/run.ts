@@ -3,8 +3,8 @@
  * Implements `npm run bench -- scale`, which measures how per-host cost grows with the network
  * size. It runs the real state machines in simulated networks; scale/grow.ts defines the metrics.
  *
- *   node dist/bench/scale/run.js [--hosts 10,30,100,300] [--skip-ipam] [--seed 1] [--out FOLDER]
- *   node dist/bench/scale/run.js --routes 10000
+ *   node bench/scale/run.ts [--hosts 10,30,100,300] [--skip-ipam] [--seed 1] [--out FOLDER]
+ *   node bench/scale/run.ts --routes 10000
  */
 import { spawnSync } from 'node:child_process';
 import { mkdirSync, writeFileSync } from 'node:fs';

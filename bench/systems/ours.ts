@@ -4,7 +4,8 @@
  */
 
 import { join } from 'node:path';
-import { Host, ownRouter, type RouterKind, WEAVER } from '../../test/support/lab/host.ts';
+import { WEAVER } from '../../test/support/bundles.ts';
+import { Host, ownRouter, type RouterKind } from '../../test/support/lab/host.ts';
 import { Workload } from '../../test/support/lab/workload.ts';
 import { run } from '../../test/support/shell.ts';
 import { waitFor } from '../../test/support/wait.ts';

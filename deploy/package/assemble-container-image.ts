@@ -3,7 +3,7 @@
  * contains the same Node.js binary and libraries as the release packages. The Dockerfile runs this
  * program.
  *
- *   node dist/deploy/package/assemble-container-image.js --out DIRECTORY
+ *   node deploy/package/assemble-container-image.ts --out DIRECTORY
  */
 import { copyFileSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -15,7 +15,7 @@ import { writeCodeCaches } from './executables.ts';
 import { fetchNode } from './fetch-npm-package.ts';
 import { writeSbomAndLicences } from './sbom-and-licences.ts';
 
-const root = fileURLToPath(new URL('../../..', import.meta.url));
+const root = fileURLToPath(new URL('../..', import.meta.url));
 const { out } = parseProgramOptions({
   options: { out: { type: 'string', default: join(root, 'dist-packages/image') } },
 }).values;

@@ -22,7 +22,12 @@ import { createRequire } from 'node:module';
 import { arch } from 'node:os';
 import { join, relative } from 'node:path';
 import { stripNativeCode } from './elf-files.ts';
-import { type Architecture, NODE_PROGRAMS, writeCodeCaches } from './executables.ts';
+import {
+  type Architecture,
+  INSTALLED_BUNDLES,
+  NODE_PROGRAMS,
+  writeCodeCaches,
+} from './executables.ts';
 import { fetchNode, fetchPackage } from './fetch-npm-package.ts';
 import {
   BUILD_TOOL,
@@ -94,9 +99,7 @@ function copyPackage(from: string, to: string, architecture: Architecture): void
 export function copyRuntimeFiles(root: string, lib: string, architecture: Architecture): void {
   copyFileSync(join(root, 'package.json'), join(lib, 'package.json'));
   const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
-  // The npm package lists the bundles. Those in dist/scripts/ only install the others.
-  const bundles = (manifest.files as string[]).filter((file) => /^dist\/(?!scripts\/)/.test(file));
-  for (const file of globSync([...bundles, `dist/aegis/{${architecture}.so,LICENSE}`], {
+  for (const file of globSync([...INSTALLED_BUNDLES, `dist/aegis/{${architecture}.so,LICENSE}`], {
     cwd: root,
   }))
     cpSync(join(root, file), join(lib, file), { dereference: true });

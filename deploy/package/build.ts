@@ -3,13 +3,13 @@
  * `npm run package`: builds executables and packages that need neither Node nor npm, and writes
  * them to `dist-packages/`.
  *
- *   node dist/deploy/package/build.js [--out FOLDER] [--cache FOLDER]
+ *   node deploy/package/build.ts [--out FOLDER] [--cache FOLDER]
  *                                     [--architecture x64|arm64|all] [--uncompressed]
  *
  * By default, it builds for this machine's architecture.
  */
 import { existsSync, mkdirSync, readdirSync, rmSync, statSync } from 'node:fs';
-import { dirname, join, relative, resolve } from 'node:path';
+import { join, relative, resolve } from 'node:path';
 import { findProgram, parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
 import { buildNodePrograms } from './build-node-programs.ts';
 import { buildDebianPackage } from './debian-package.ts';
@@ -21,8 +21,8 @@ const PACKAGES = [
   ['rpm', 'rpmbuild', buildRpmPackage],
 ] as const;
 
-const dist = join(import.meta.dirname, '../..');
-const root = dirname(dist);
+const root = join(import.meta.dirname, '../..');
+const dist = join(root, 'dist');
 const DEFAULT_OUT = join(root, 'dist-packages');
 const { values } = parseProgramOptions({
   options: {

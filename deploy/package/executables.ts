@@ -26,6 +26,16 @@ export const NODE_PROGRAMS: readonly { readonly name: string; readonly entry: st
   { name: 'weave-net', entry: 'workloads/cni/plugin/weave-net.cjs' },
 ];
 
+/** Patterns, from the project's root, for the results of the build that an installation needs. */
+export const INSTALLED_BUNDLES: readonly string[] = [
+  'dist/cli/{activate-package-main,weave,weave.bundle}.js',
+  'dist/features/dashboard/browser/{app.js,index.html,style.css}',
+  'dist/router/{clean-up-main,data-plane.worker,main,uninstall-node,weaver.bundle}.js',
+  'dist/router/protobuf.cjs',
+  'dist/version',
+  'dist/workloads/cni/plugin/weave-net.cjs',
+];
+
 /**
  * The bundles that have V8 code caches. A cache is filled by a harmless run with the arguments
  * `warmUp`, which also loads the modules in `lazySources`.

@@ -26,9 +26,9 @@ export function findSources(root: string, pattern: RegExp): SourceFile[] {
     .filter(({ text }) => text.search(pattern) >= 0);
 }
 
-/** Imports the build of a source file, and returns the exports whose names match `pattern`. */
+/** Imports a source file, and returns the exports whose names match `pattern`. */
 export async function importMatching<T>(root: string, path: string, pattern: RegExp): Promise<T[]> {
-  const url = pathToFileURL(join(root, 'dist', path.replace(/\.ts$/, '.js')));
+  const url = pathToFileURL(join(root, path));
   const exports: Record<string, T> = await import(url.href);
   return Object.entries(exports).flatMap(([name, value]) => (pattern.test(name) ? [value] : []));
 }

@@ -21,15 +21,17 @@ const INSTALL_MS = 900_000;
 const LIST_FILES = 'find /usr /etc/systemd -path /usr/local -prune -o -print | sort';
 
 /**
- * Fills the directory `$2` from the last commit of the clone `$1`. The machines cannot reach a
- * registry, so they get npm's cache.
+ * Fills the directory `$2` from the files of the clone `$1`, and deletes the source of the packages.
+ * The machines cannot reach a registry, so they get npm's cache.
  */
 const PREPARE = `cd "$2"; export npm_config_audit=false npm_config_fund=false
-  git clone --quiet "$1" source
-  npm install --global --prefix from-git --install-links --allow-git=all "git+file://$2/source"
+  git init --quiet source
+  git -C "$1" ls-files -z -co --exclude-standard | tar -cC "$1" --null -T - | tar -xC source
+  git -C source add .; git -C source -c user.name=test -c user.email=test commit --quiet -m test
+  npm install --global --prefix from-git "git+file://$2/source"
+  npm pack --quiet ./source; mv weave-net-*.tgz first.tgz
+  npm --prefix source pkg set version=9.0.0; npm pack --quiet ./source; mv weave-net-*.tgz next.tgz
   rm -rf source
-  npm pack --quiet --ignore-scripts "$1"; mv weave-net-*.tgz first.tgz
-  tar -xzf first.tgz; echo 9.0.0 > package/dist/version; tar -czf next.tgz package
   npm install --global --prefix unused --cache cache --ignore-scripts ./first.tgz
   printf 'offline=true\\nignore-scripts=true\\nregistry=%s\\n' "$(npm config get registry)" > npmrc
   cp -r "$(dirname "$(readlink -f "$(command -v npm)")")/.." npm; cp "$3" node; chmod -R a+rX .`;
@@ -86,7 +88,7 @@ test('the npm package installs, upgrades and removes the service', async (t) => 
 
   await t.test('the next launch upgrades the service', async () => {
     await server.ok(asRoot('npm install -g /mnt/next.tgz; weave launch'));
-    assert.equal(JSON.parse(await server.ok(asRoot('weave report'))).Version, '9.0.0');
+    assert.match(JSON.parse(await server.ok(asRoot('weave report'))).Version, /^9\.0\.0\+m/);
     await expectTraffic();
   });
 

@@ -3,7 +3,7 @@
  * request per line from stdin, and writes one JSON response per line to stdout. On a host, it also
  * runs the `weave` commands of the checks.
  *
- *    node agent.js ID [LISTEN_ADDRESS]
+ *    node agent.ts ID [LISTEN_ADDRESS]
  */
 import { execFile, execFileSync } from 'node:child_process';
 import { createSocket, type Socket } from 'node:dgram';

@@ -17,7 +17,7 @@ import { generousTimeoutMs } from '../support/wait.ts';
 import type { AgentMethods } from './agent.ts';
 
 const LAB_SCRIPT = join(projectRoot, 'test/chaos/lab.sh');
-const AGENT = fileURLToPath(new URL('agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('agent.ts', import.meta.url));
 /** Longest time that a command may take on an idle machine, before the safety factor. */
 const COMMAND_TIMEOUT_MS = 15_000;
 

@@ -1,10 +1,13 @@
 /**
- * Replays the saved scenarios on real hosts. See README.md in this directory.
+ * Replays the saved scenarios on real hosts. The runner passes the name of one as the argument. See
+ * README.md in this directory.
  *
  * @tools busybox conntrack dnsmasq iptables socat tailscale ufw wireguard
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { reportEvidence } from '../runner/preload-protocol.ts';
 import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.ts';
 import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.ts';
 import { projectRoot } from '../support/vectors.ts';
@@ -13,22 +16,18 @@ import { runScenario } from './run-scenario.ts';
 import { listSavedScenarios } from './scenario-file.ts';
 
 const TOOLS = ['nft', 'conntrack', ...NEIGHBOUR_PROGRAMS];
-/** Scenarios spend much of their time waiting for timers, so three can share two cores. */
-const CONCURRENCY = 3;
+/** The scenario that shows that the fixes of `weave doctor` are pasted at all. */
+const WITH_FIXES = 'broken-lans';
+const [wanted = '*'] = process.argv.slice(2);
 
-test('the network matches the model after every step', { concurrency: CONCURRENCY }, async (t) => {
-  if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
-  if (!TOOLS.every((tool) => requireTool(t, tool))) return;
-  let pastedFixes = 0;
-  await Promise.all(
-    listSavedScenarios().map(({ path, scenario }) =>
-      t.test(path, async () => {
-        const result = await runScenario(scenario, { checkout: projectRoot });
-        pastedFixes += result.fixes.pasted;
-        assert.ok(result.violations.length === 0, formatFailure(path, result));
-        assert.deepEqual(result.steps, scenario.steps);
-      }),
-    ),
-  );
-  assert.ok(pastedFixes > 0, 'no fix of weave doctor was pasted');
-});
+for (const { path, scenario } of listSavedScenarios(wanted)) {
+  test(`the network matches the model after every step of ${path}`, async (t) => {
+    if (!requireRealRoot(t) || !requireTun(t) || !requireIpv6(t)) return;
+    if (!TOOLS.every((tool) => requireTool(t, tool))) return;
+    const result = await runScenario(scenario, { checkout: projectRoot });
+    assert.ok(result.violations.length === 0, formatFailure(path, result));
+    assert.deepEqual(result.steps, scenario.steps);
+    reportEvidence(`${path}: ${result.fixes.pasted} fixes`);
+    if (path.includes(WITH_FIXES)) assert.ok(result.fixes.pasted > 0, 'no fix was pasted');
+  });
+}

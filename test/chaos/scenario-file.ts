@@ -1,5 +1,5 @@
 /** Reads and writes scenarios as JSON files, whose meaning does not depend on the generator. */
-import { readdirSync, readFileSync } from 'node:fs';
+import { globSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../support/vectors.ts';
 import type { Scenario } from './generator.ts';
@@ -28,12 +28,12 @@ export function parseScenario(text: string): Scenario {
   return { ...file, steps };
 }
 
-/** Returns the saved scenarios, each with its path from the project's root. */
-export function listSavedScenarios(): { path: string; scenario: Scenario }[] {
-  return readdirSync(join(projectRoot, SCENARIO_DIRECTORY))
+/** Returns the saved scenarios whose names match a glob, each with its path from the project's root. */
+export function listSavedScenarios(name = '*'): { path: string; scenario: Scenario }[] {
+  return globSync(`${name}.json`, { cwd: join(projectRoot, SCENARIO_DIRECTORY) })
     .sort()
-    .map((name) => {
-      const path = join(SCENARIO_DIRECTORY, name);
+    .map((file) => {
+      const path = join(SCENARIO_DIRECTORY, file);
       return { path, scenario: parseScenario(readFileSync(join(projectRoot, path), 'utf8')) };
     });
 }

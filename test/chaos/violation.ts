@@ -20,7 +20,7 @@ export const violation = (kind: string, subject: string, detail: string): Violat
 export type Check = () => Promise<Violation[]>;
 
 /** Matches the output of a command that has crashed. */
-export const STACK_TRACE = /^\s+at .*\.js:\d+/m;
+export const STACK_TRACE = /^\s+at .*\.[jt]s:\d+/m;
 
 /** The kinds of violation that a retry must not excuse, without any suffix after a colon. */
 const SAFETY_KINDS: ReadonlySet<string> = new Set([

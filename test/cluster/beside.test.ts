@@ -40,7 +40,7 @@ import { waitFor, waitForProtection } from '../support/wait.ts';
 const LIMIT_MS = 30_000;
 const MANIFEST = manifestText('beside/weave-beside.yaml');
 const OUTSIDE = '198.51.100.50';
-const AGENT = join(projectRoot, 'dist/test/support/lab/agent.js');
+const AGENT = join(projectRoot, 'test/support/lab/agent.ts');
 const PORT = 8080;
 const PLAIN = ['plain-1', 'plain-2', 'plain-3'];
 const BURST = 50;

@@ -1,17 +1,17 @@
 /** Loads the fuzz targets from the `targets-*.ts` files in this directory. */
 import { readdirSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath, pathToFileURL } from 'node:url';
+import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
 import type { FuzzTarget } from './target.ts';
 
-const here = dirname(fileURLToPath(import.meta.url));
+const here = import.meta.dirname;
 
 /**
  * Returns all fuzz targets.
  * @throws {Error} If two targets have the same name.
  */
 export async function loadTargets(): Promise<FuzzTarget[]> {
-  const files = readdirSync(here).filter((name) => /^targets-[a-z0-9-]+\.js$/.test(name));
+  const files = readdirSync(here).filter((name) => /^targets-[a-z0-9-]+\.ts$/.test(name));
   const targets: FuzzTarget[] = [];
   for (const file of files.sort()) {
     const module = (await import(pathToFileURL(join(here, file)).href)) as {

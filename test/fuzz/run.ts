@@ -3,7 +3,7 @@
  * Fuzzes every decoder that handles untrusted input. The run fails on a crash, on memory growth, or
  * if an input takes longer than 50 ms. Each crash is printed with a seed that reproduces it.
  *
- *   node dist/test/fuzz/run.js [--inputs 1000000] [--seed 1] [--target TEXT] [--list]
+ *   node test/fuzz/run.ts [--inputs 1000000] [--seed 1] [--target TEXT] [--list]
  */
 import { fork } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

@@ -41,7 +41,7 @@ export function chooseRetries(attempts: readonly Attempt[]): TestJob[] {
     .filter((attempt) => hasFailed(attempt) && findRetry(attempts, attempt) === undefined)
     .filter((attempt) => findRetryObstacle(attempt) === null);
   const used = attempts.filter(({ isRetry }) => isRetry).length;
-  return due.slice(0, MAX_RETRIES - used).map(({ job }) => job);
+  return due.slice(0, Math.max(0, MAX_RETRIES - used)).map(({ job }) => job);
 }
 
 /** Returns the attempt that counts for each job. A retry that skipped more tests proves nothing. */

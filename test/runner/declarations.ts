@@ -2,13 +2,10 @@
  * Reads what a test file declares in its header comment: the tools that it uses (`@tools dig
  * socat`), the smallest suite that runs it (`@suite short`), and `@safety`.
  */
-import { readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.ts';
 
-/** The directory of the compiled tests. */
-export const COMPILED_TESTS = dirname(dirname(fileURLToPath(import.meta.url)));
+import { readFileSync } from 'node:fs';
+import { TESTS, testPath } from './test-names.ts';
+import { NETWORK_TOOLS, SYSTEM_PROGRAMS, TOOLS } from './tools.ts';
 
 /** The suites of `npm test`, `.ci/run`, `npm run verify` and `npm run explore`, smallest first. */
 export const SUITES = ['short', 'ci', 'release', 'explore'] as const;
@@ -51,14 +48,8 @@ export function parseDeclarations(name: string, source: string): Declarations {
   return { tools, suite, checksSafety: header.includes('@safety') };
 }
 
-/**
- * Returns a test file's declarations. It reads the TypeScript source, because the compiler drops a
- * comment that precedes a type import.
- */
-export function readDeclarations(name: string): Declarations {
-  const path = join(COMPILED_TESTS, '../../test', `${name}.test.ts`);
-  return parseDeclarations(name, readFileSync(path, 'utf8'));
-}
+export const readDeclarations = (name: string): Declarations =>
+  parseDeclarations(name, readFileSync(testPath(name), 'utf8'));
 
 /**
  * Reports whether a file with these tools may use `wanted`, which is a tool or one of its programs.
@@ -75,8 +66,8 @@ export function isDeclared(tools: readonly string[], wanted: string): boolean {
 export function assertDeclared(wanted: string): void {
   const file = process.argv[1] ?? '';
   // Benchmarks share the support code, but have no declarations.
-  if (!file.startsWith(`${COMPILED_TESTS}/`) || !file.endsWith('.test.js')) return;
-  const name = file.slice(COMPILED_TESTS.length + 1, -'.test.js'.length);
+  if (!file.startsWith(`${TESTS}/`) || !file.endsWith('.test.ts')) return;
+  const name = file.slice(TESTS.length + 1, -'.test.ts'.length);
   if (isDeclared(readDeclarations(name).tools, wanted)) return;
   throw new Error(
     `test/${name}.test.ts uses ${wanted} without declaring it. Add the tool from test/runner/tools.ts to the @tools line of the file's header comment.`,

@@ -10,14 +10,14 @@ import { SEED_VARIABLE } from '../support/seed.ts';
 import { TOOL_CACHE } from '../support/tool-cache.ts';
 import { hasFailed } from './attempts.ts';
 import { readDeclarations } from './declarations.ts';
-import { compiledTestPath } from './plan.ts';
 import { describeResult } from './report.ts';
 import { type FileResult, runTestFile } from './test-file.ts';
+import { testArguments, testPath } from './test-names.ts';
 
 /** A JSON object that maps each trial's label to when it last started, in Unix milliseconds. */
 const HISTORY_PATH = join(TOOL_CACHE, 'explored.json');
 const MAX_SEED_OFFSET = 1_000_000_000;
-const USES_SEEDS = /\bforSeeds\b|\bSEED_OFFSET\b|support\/fast-check\.js/;
+const USES_SEEDS = /\bforSeeds\b|\bSEED_OFFSET\b|support\/fast-check\.ts/;
 
 /** The approximate minutes of the longest files, which start only if that much time remains. */
 const LONG_FILE_MINUTES: Readonly<Record<string, number>> = {
@@ -45,7 +45,7 @@ export function trialsOf(file: string): Trial[] {
   if (tools.includes('docker')) {
     return ENGINE_NAMES.map((engine) => ({ track: 'Docker engines', file, engine }));
   }
-  const usesSeeds = USES_SEEDS.test(readFileSync(compiledTestPath(file), 'utf8'));
+  const usesSeeds = USES_SEEDS.test(readFileSync(testPath(file), 'utf8'));
   return usesSeeds ? [{ track: 'properties and simulations', file }] : [];
 }
 
@@ -81,7 +81,7 @@ async function runTrial({ file, engine }: Trial): Promise<[FileResult, string]> 
   Object.assign(process.env, variables);
   const assignments = Object.entries(variables).map((entry) => entry.join('='));
   const command = `${assignments.join(' ')} npm test -- --only test/${file}.test.ts`;
-  return [await runTestFile(compiledTestPath(file)), command];
+  return [await runTestFile(testPath(file), testArguments(file)), command];
 }
 
 /** Starts trials of the files until the time is up. Returns whether any ran, and all passed. */

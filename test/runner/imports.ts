@@ -1,35 +1,45 @@
-/** Finds the modules that a test file loads, from the compiled code, which has no type imports. */
+/** Finds the modules that a test file loads, or that it runs as programs. */
 import { existsSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
-const IMPORT =
-  /^(?:import|export)\b(?:[^'";]*\bfrom)? ?['"]([^'"]+)['"]|\bimport\(['"]([^'"]+)['"]/gm;
+/** Matches the comments and type imports, which name modules without loading them. */
+const NOT_LOADED = /^\s*(\/\/|\/?\*).*|^(import|export) type\b[^;]*;/gm;
+/** Matches a module's path in an import or any other string. */
+const MODULE_PATH = /[\w./-]+\.(ts|mjs)\b/g;
 
-/** Reads each compiled module at most once. */
+interface Module {
+  readonly named: readonly string[];
+  readonly startsPrograms: boolean;
+}
+
+/** Reads each module at most once. All paths are absolute. */
 export class ImportGraph {
-  readonly #imports = new Map<string, readonly string[]>();
+  readonly #root: string;
+  readonly #modules = new Map<string, Module>();
 
-  /** Returns the project's modules that a module imports, as absolute paths. */
-  #importsOf(path: string): readonly string[] {
-    const known = this.#imports.get(path);
-    if (known !== undefined) return known;
-    const code = readFileSync(path, 'utf8');
-    const imports = [...code.matchAll(IMPORT)]
-      .map(([, fixed, dynamic]) => fixed ?? dynamic ?? '')
-      .filter((specifier) => specifier.startsWith('.'))
-      .map((specifier) => join(dirname(path), specifier))
-      // Scripts inside string literals have imports too.
-      .filter((imported) => existsSync(imported));
-    this.#imports.set(path, imports);
-    return imports;
+  constructor(root: string) {
+    this.#root = root;
   }
 
-  /** Returns the given modules and all modules that they import, directly or indirectly. */
-  closure(entries: readonly string[]): string[] {
+  #read(path: string): Module {
+    return this.#modules.getOrInsertComputed(path, () => {
+      const code = existsSync(path) ? readFileSync(path, 'utf8').replace(NOT_LOADED, '') : '';
+      const named = (code.match(MODULE_PATH) ?? []).flatMap(
+        (name) =>
+          [dirname(path), this.#root].map((base) => join(base, name)).find(existsSync) ?? [],
+      );
+      return { named, startsPrograms: code.includes("'node:child_process'") };
+    });
+  }
+
+  /** Returns the given modules and all modules that they name, directly or indirectly. */
+  closure(entries: readonly string[]): Set<string> {
     const found = new Set(entries);
-    for (const path of found) {
-      for (const next of this.#importsOf(path)) found.add(next);
-    }
-    return [...found];
+    for (const path of found) for (const next of this.#read(path).named) found.add(next);
+    return found;
+  }
+
+  startsPrograms(modules: ReadonlySet<string>): boolean {
+    return modules.values().some((path) => this.#read(path).startsPrograms);
   }
 }

@@ -3,14 +3,17 @@
  * temporary directory. The runner preloads it for every file. `support/requirements.ts` imports it
  * too, so that a file that needs privileges is also isolated under plain `node --test`.
  */
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setCertificatesAside, withOuterNetwork } from '../support/outer-network.ts';
+import { projectRoot } from '../support/vectors.ts';
 import { isolation } from './isolation.ts';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, sendToRunner } from './preload-protocol.ts';
+import { traceReads } from './trace-reads.ts';
 
 /** USER_HZ, which is 100 on every Linux platform that Node supports. */
 const CLOCK_TICKS_PER_SECOND = 100;
@@ -54,9 +57,10 @@ async function restartInNamespaces(): Promise<never> {
 }
 
 // Benchmarks and the agents of tests share the support code, but set up their own namespaces.
-if (/\.test\.m?js$/.test(process.argv[1] ?? '')) {
+if (/\.test\.(ts|mjs)$/.test(process.argv[1] ?? '')) {
   if (process.env[ISOLATED_VARIABLE] === undefined) await restartInNamespaces();
   if (process.execArgv.includes(PRELOAD_OPTION)) {
+    traceReads(projectRoot, (pattern) => sendToRunner('read', pattern));
     // Node reports neither a `process.exit(0)` between tests, nor a crash after a failed test.
     process.once('beforeExit', () => sendToRunner('end'));
     // Forked processes must not inherit the preload either.

@@ -1,9 +1,11 @@
 /** Selects the test files to run and decides their order. */
-import { readdirSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { COMPILED_TESTS, readDeclarations, SUITES } from './declarations.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { readDeclarations, SUITES } from './declarations.ts';
 import { ImportGraph } from './imports.ts';
 import type { RunOptions } from './run-options.ts';
+import { listTestFiles, relativeTestPath, TESTS, testPath } from './test-names.ts';
 
 /**
  * The slowest test files, which start first to shorten the total run time. Files that mostly wait
@@ -44,6 +46,9 @@ const FILES_PER_PROCESS = 25;
 /** Matches the files that test settings of a whole process, such as V8's flags and its priority. */
 const CHANGES_PROCESS = /^unit\/(lib\/sys|router\/process)\//;
 
+/** Matches the files that may read a page. An edit to it would repeat all files of their process. */
+const NAMES_PAGE = /\.md['`]/;
+
 /**
  * The stages, which run one after another. The first two are the suites of those names. Each heavy
  * group has its own, because two would overload a machine. `e2e` has all remaining files.
@@ -67,10 +72,10 @@ export interface TestJob {
   /** Whether the file declares `@safety`. */
   readonly checksSafety: boolean;
   /**
-   * `computing` jobs are CPU-bound, `hosts` jobs start routers in network namespaces, `cluster`
-   * jobs start Kubernetes, and `alone` jobs keep every CPU busy.
+   * `computing` jobs are CPU-bound, `hosts` jobs start routers in network namespaces, `large`
+   * jobs start Kubernetes or a chaos lab, and `alone` jobs keep every CPU busy.
    */
-  readonly kind: 'computing' | 'hosts' | 'cluster' | 'alone';
+  readonly kind: 'computing' | 'hosts' | 'large' | 'alone';
 }
 
 type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
@@ -78,9 +83,18 @@ type Selection = Pick<RunOptions, 'groups' | 'only' | 'suite'>;
 /** Returns the names of the selected files. */
 export function selectFiles({ groups, only, suite }: Selection): string[] {
   return [...new Set(groups.flatMap(listTestFiles))]
-    .filter((name) => `test/${name}.test.ts`.includes(only.replace(/\.js$/, '.ts')))
+    .filter((name) => name.includes(only) || relativeTestPath(name).includes(only))
     .filter((name) => SUITES.indexOf(readDeclarations(name).suite) <= SUITES.indexOf(suite));
 }
+
+const graph = new ImportGraph(projectRoot);
+
+/** @param module Its path from `test/`. */
+export const loads = (files: readonly string[], module: string): boolean =>
+  graph.closure(files.map(testPath)).has(join(TESTS, module));
+
+export const needsBundles = (files: readonly string[]): boolean =>
+  loads(files, 'support/bundles.ts');
 
 /** Returns the tools that the files declare. */
 export function declaredTools(files: readonly string[]): string[] {
@@ -92,13 +106,12 @@ export function declaredTools(files: readonly string[]): string[] {
  * Short unit test files that need nothing from the machine share processes.
  */
 export function planJobs(files: readonly string[]): TestJob[] {
-  const graph = new ImportGraph();
-  const requirements = join(COMPILED_TESTS, 'support/requirements.js');
   const canShare = (name: string): boolean =>
     name.startsWith('unit/') &&
     !CHANGES_PROCESS.test(name) &&
     readDeclarations(name).suite === 'short' &&
-    !graph.closure([compiledTestPath(name)]).includes(requirements);
+    !NAMES_PAGE.test(readFileSync(testPath(name), 'utf8')) &&
+    !loads([name], 'support/requirements.ts');
   const sharing = files.filter(canShare);
   const rank = (name: string): number =>
     SLOWEST_TEST_FILES.includes(name)
@@ -120,17 +133,7 @@ export function planJobs(files: readonly string[]): TestJob[] {
 
 function kindOf(name: string): TestJob['kind'] {
   if (/^(e2e|interop|boot)\//.test(name)) return 'hosts';
+  if (name.startsWith('chaos/saved-scenarios')) return 'large';
   if (/^(arm64|chaos)\/|^cluster\/(upstream|policy-conformance)$/.test(name)) return 'alone';
-  return name.startsWith('cluster/') ? 'cluster' : 'computing';
+  return name.startsWith('cluster/') ? 'large' : 'computing';
 }
-
-/** Returns the sorted names of a group's test files, such as `unit/core/text`. */
-function listTestFiles(group: string): string[] {
-  if (group === 'structure') return ['documents', 'structure'];
-  return readdirSync(join(COMPILED_TESTS, group), { recursive: true, encoding: 'utf8' })
-    .filter((file) => file.endsWith('.test.js'))
-    .map((file) => join(group, file.slice(0, -'.test.js'.length)))
-    .sort();
-}
-
-export const compiledTestPath = (name: string): string => join(COMPILED_TESTS, `${name}.test.js`);

@@ -6,14 +6,14 @@ export const PRELOAD_OPTION = `--import=${new URL('./isolate.ts', import.meta.ur
 export const ISOLATED_VARIABLE = 'WEAVE_TEST_ISOLATED';
 
 /** Matches a line of stderr that `sendToRunner` wrote, and captures its kind and value. */
-export const RUNNER_MESSAGE = /weave-test:(cpu|evidence|end) (.*)/;
+export const RUNNER_MESSAGE = /weave-test:(cpu|evidence|read|end) (.*)/;
 
-/** Reports the CPU time in seconds, a fact for the report, or that the test ran to its end. */
-export function sendToRunner(kind: 'cpu' | 'evidence' | 'end', value = ''): void {
+/** Reports the CPU time in seconds, a fact for the report, an input, or the end of the test. */
+export function sendToRunner(kind: 'cpu' | 'evidence' | 'read' | 'end', value = ''): void {
   process.stderr.write(`weave-test:${kind} ${value}\n`);
 }
 
 /** Adds a line to a run's report, such as the version of a program that a test used. */
 export function reportEvidence(fact: string): void {
-  if (process.argv[1]?.endsWith('.test.js')) sendToRunner('evidence', fact);
+  if (process.argv[1]?.endsWith('.test.ts')) sendToRunner('evidence', fact);
 }

@@ -105,26 +105,30 @@ function stageRow(title: string, attempts: readonly Attempt[]): string {
  * Returns the report of `npm run verify` as Markdown. scripts/release.ts looks for its first
  * sentence in docs/development/verification.md.
  * @param code What was tested, such as "commit `1a2b3c4`".
- * @param fileCount The number of files in a complete run.
+ * @param all The files of a complete run.
  */
 export function renderReport(
   code: string,
-  fileCount: number,
+  all: readonly string[],
   attempts: readonly Attempt[],
 ): string {
   const { files, failed } = countTests(attempts);
   const incomplete = listIncomplete(attempts);
-  const isComplete = files === fileCount && incomplete.length === 0;
+  const tried = new Set(attempts.flatMap(({ job }) => job.files));
+  const missing = all.filter((name) => !tried.has(name));
+  const isComplete = missing.length === 0 && incomplete.length === 0;
   const verdict = failed > 0 ? 'failed' : isComplete ? 'passed' : 'is incomplete';
   const inStage = (stage: string) => attempts.filter(({ job }) => job.stage === stage);
   const fileRows = attempts
     .toSorted((a, b) => b.seconds - a.seconds)
-    .map((attempt) => {
+    .flatMap((attempt) => {
       const { job, seconds, cpuSeconds, isRetry } = attempt;
       const result = `${verdictOf(attempt)}${isRetry ? ' on retry' : ''}`;
-      return tableRow(job.name, job.stage, result, seconds.toFixed(0), cpuSeconds.toFixed(0));
+      // Files that shared a process have one result, and an equal share of its time.
+      const times = [seconds, cpuSeconds].map((time) => (time / job.files.length).toFixed(0));
+      return job.files.map((name) => tableRow(name, job.stage, result, ...times));
     });
-  return `\`npm run verify\` ${verdict} on ${code}. It ran ${files} of ${fileCount} files on Linux ${release()}, ${machine()}, with ${availableParallelism()} cores and Node.js ${process.versions.node}.
+  return `\`npm run verify\` ${verdict} on ${code}. It ran ${files} of ${all.length} files on Linux ${release()}, ${machine()}, with ${availableParallelism()} cores and Node.js ${process.versions.node}.
 
 ${tableHeader('Stage', 'Files', 'Tests passed', 'Failed', 'Skipped', 'Files retried', 'Minutes')}
 ${STAGES.map((stage) => stageRow(stage, inStage(stage))).join('\n')}
@@ -138,6 +142,6 @@ ${bullets([...new Set(attempts.flatMap(({ evidence }) => evidence))].sort())}
 
 ## Files
 ${tableHeader('File', 'Stage', 'Result', 'Seconds', 'CPU seconds')}
-${fileRows.join('\n')}
+${[...missing.map((name) => tableRow(name, '', 'not run', '', '')), ...fileRows].join('\n')}
 `;
 }

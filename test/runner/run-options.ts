@@ -27,7 +27,7 @@ export interface RunOptions {
   readonly suite: Suite;
   /** `ci` and `verify` fail on unexpected skips, and `verify` continues an earlier run. */
   readonly mode: 'test' | 'ci' | 'verify' | 'explore';
-  /** The time after which `explore` starts no more files. */
+  /** The time after which `explore` and `verify` start no more files. */
   readonly minutes: number;
   /** Whether large tools are installed as well as small ones. */
   readonly allTools: boolean;
@@ -80,10 +80,12 @@ export function parseRunOptions(args: string[]): RunOptions {
   if (mode !== 'test' && (thorough || inKernel || underlay !== '4')) {
     throw new UsageError('--thorough, --in-kernel and --underlay are only for a plain npm test');
   }
-  if (mode !== 'explore' && values.minutes !== undefined) {
-    throw new UsageError('--minutes is only for npm run explore');
+  if (mode !== 'explore' && mode !== 'verify' && values.minutes !== undefined) {
+    throw new UsageError('--minutes is only for npm run explore and npm run verify');
   }
-  const minutes = Number(values.minutes ?? DEFAULT_EXPLORE_MINUTES);
+  const minutes = Number(
+    values.minutes ?? (mode === 'explore' ? DEFAULT_EXPLORE_MINUTES : Infinity),
+  );
   if (!(minutes > 0)) throw new UsageError('--minutes must be a positive number');
   // A whole group leaves out its exploration, which takes hours. `--only` finds any file.
   const test = only !== '' ? 'explore' : groups.length > 0 ? 'release' : 'short';

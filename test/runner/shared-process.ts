@@ -12,7 +12,7 @@ const processState = () => ({
   globals: [Date, setTimeout, setInterval, Math.random, console.log, console.error],
 });
 
-/** Returns the source of a test file that runs the given compiled files. */
+/** Returns the source of a test file that runs the given files. */
 export const sharedProcessSource = (paths: readonly string[]): string =>
   `import { runInTurn } from '${import.meta.url}';\nawait runInTurn(${JSON.stringify(paths)});\n`;
 

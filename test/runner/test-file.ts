@@ -1,4 +1,5 @@
 /** Runs one test file with Node's test runner, and collects its results. */
+import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
 import { run } from 'node:test';
@@ -7,6 +8,7 @@ import { inspect } from 'node:util';
 import { setCertificatesAside } from '../support/outer-network.ts';
 import { SAFETY_VIOLATION } from '../support/safety.ts';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.ts';
+import { projectRoot } from '../support/vectors.ts';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.ts';
 
 /** Maximum number of characters of a failure's message that the summary repeats. */
@@ -33,6 +35,8 @@ export interface FileResult {
   hasFailedAssertion: boolean;
   /** The facts that the test passed to `reportEvidence`. */
   readonly evidence: string[];
+  /** The project's files that the test process read; see `traceReads`. */
+  readonly reads: string[];
   /** The output of Node's `spec` reporter. */
   output: string;
 }
@@ -40,10 +44,10 @@ export interface FileResult {
 /** Returns the timeout for a test file, in minutes. */
 function minutesFor(file: string): number {
   if (process.env[THOROUGH_VARIABLE] !== undefined) return 180;
-  if (file.endsWith('/cluster/upstream.test.js')) return 170;
-  if (/\/(newcomer|policy-conformance)\.test\.js$/.test(file)) return 90;
+  if (file.endsWith('/cluster/upstream.test.ts')) return 170;
+  if (/\/(newcomer|policy-conformance)\.test\.ts$/.test(file)) return 90;
   // This file also builds the container image.
-  if (file.endsWith('/home-and-cloud.test.js')) return 45;
+  if (file.endsWith('/home-and-cloud.test.ts')) return 45;
   if (/\/test\/(chaos|fuzz)\//.test(file)) return 90;
   // Each of these files boots several machines, and five of them share two cores.
   return /\/test\/(boot|arm64)\//.test(file) ? 45 : 20;
@@ -59,6 +63,8 @@ export function prepareTestProcesses(): void {
   setCertificatesAside();
   delete process.env[ISOLATED_VARIABLE];
   process.env['NODE_OPTIONS'] = `${process.env['NODE_OPTIONS'] ?? ''} ${PRELOAD_OPTION}`;
+  // The cache saves each process from stripping the types of the same modules again.
+  process.env['NODE_COMPILE_CACHE'] ??= join(projectRoot, 'node_modules/.cache/node');
   // Every call of `run` adds listeners to the process.
   process.setMaxListeners(0);
   process.on('exit', () => {
@@ -72,13 +78,14 @@ export function prepareTestProcesses(): void {
 /** @param onFailure Receives the result so far whenever a test fails. */
 export async function runTestFile(
   file: string,
+  argv: readonly string[] = [],
   onFailure?: (partial: FileResult) => void,
 ): Promise<FileResult> {
   const startedMs = performance.now();
   const result: FileResult = {
     ...{ startedAtMs: Date.now(), seconds: 0, cpuSeconds: 0, passed: 0 },
     ...{ hasCrashed: false, hasViolation: false, hasFailedAssertion: false },
-    ...{ failed: [], errors: [], skipped: [], evidence: [], output: '' },
+    ...{ failed: [], errors: [], skipped: [], evidence: [], reads: [], output: '' },
   };
   const controller = new AbortController();
   const minutes = minutesFor(file);
@@ -86,7 +93,7 @@ export async function runTestFile(
   running.add(controller);
   const shown: TestEvent[] = [];
   let hasEnded = false;
-  for await (const event of run({ files: [file], signal: controller.signal })) {
+  for await (const event of run({ files: [file], argv, signal: controller.signal })) {
     hasEnded ||=
       event.type === 'test:stderr' && RUNNER_MESSAGE.exec(event.data.message)?.[1] === 'end';
     if (tally(result, event, file)) shown.push(event);
@@ -112,6 +119,7 @@ function tally(result: FileResult, event: TestEvent, file: string): boolean {
     if (kind === 'cpu') result.cpuSeconds = Number(value);
     result.hasViolation ||= event.data.message.includes(SAFETY_VIOLATION);
     if (kind === 'evidence' && !result.evidence.includes(value)) result.evidence.push(value);
+    if (kind === 'read') result.reads.push(value);
     return kind === undefined;
   }
   if (event.type === 'test:fail') {
@@ -139,9 +147,9 @@ function isAssertion(error: unknown): boolean {
   return Reflect.get(error, 'code') === 'ERR_ASSERTION' || isAssertion(error.cause);
 }
 
-/** Returns the start of a failure's message, and its place in the compiled test file. */
+/** Returns the start of a failure's message, and its place in the test file. */
 function summariseError({ message, cause }: Error): string {
   const stack = cause instanceof Error ? (cause.stack ?? '') : '';
-  const [place = 'an unknown place'] = /[\w-]+\.test\.js:\d+/.exec(stack) ?? [];
+  const [place = 'an unknown place'] = /[\w-]+\.test\.ts:\d+/.exec(stack) ?? [];
   return `at ${place}: ${message.replace(/\s+/g, ' ').slice(0, MAX_ERROR_LENGTH)}`;
 }

@@ -4,7 +4,7 @@
  * fails if the public router still relays frames after NAT traversal. Requires root and about 150
  * MB of memory per host.
  *
- *    node dist/test/soak/homes.js [--homes 10] [--hosts 5] [--peers 5] [--seconds 60]
+ *    node test/soak/homes.ts [--homes 10] [--hosts 5] [--peers 5] [--seconds 60]
  *
  *    [public] ── backbone ──┬── NAT ══ h3 … h7        each private host has one workload
  *                           └── NAT ══ h8 … h12

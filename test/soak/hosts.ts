@@ -4,7 +4,7 @@
  * little CPU time, and that every workload can reach every other. Requires root and about 100 MB of
  * memory per host.
  *
- *    node dist/test/soak/hosts.js [--hosts 40] [--eager 10] [--seconds 60]
+ *    node test/soak/hosts.ts [--hosts 40] [--eager 10] [--seconds 60]
  *
  *    w1 ── [h1] ──┐
  *    wn ── [hn] ──┴── switch

@@ -3,7 +3,7 @@
  * Sends random frames to search for a network policy bypass. Requires root. The search is
  * implemented in test/support/policies/kernel/frame-search.ts.
  *
- *    node dist/test/soak/isolation.js [--frames 100000] [--seed 1]
+ *    node test/soak/isolation.ts [--frames 100000] [--seed 1]
  */
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
 import { Lab } from '../support/lab/lab.ts';

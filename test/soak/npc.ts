@@ -3,7 +3,7 @@
  * Soak-tests network policies with 200 pods, 100 policies and 50 changes per second. Requires root.
  * The checks are described in bench/npc/churn.ts.
  *
- *   node dist/test/soak/npc.js [--minutes 5] [--seed 1] [--rate 50]
+ *   node test/soak/npc.ts [--minutes 5] [--seed 1] [--rate 50]
  */
 
 import { PolicyChurnTest } from '../../bench/npc/churn.ts';

@@ -3,7 +3,7 @@
  * Runs a long soak test with mixed traffic between two routers. It fails on memory growth, file
  * descriptor leaks, stalls or errors. Requires root.
  *
- *   node dist/test/soak/run.js [--minutes 60] [--every SECONDS] [--tcp] [--megabits N] [--plain]
+ *   node test/soak/run.ts [--minutes 60] [--every SECONDS] [--tcp] [--megabits N] [--plain]
  *                           [--real BINARY] [-- WEAVER_OPTION…]
  *
  * With --real, the second host runs Weave Net 2, and the test only checks that it keeps running.

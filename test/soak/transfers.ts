@@ -4,7 +4,7 @@
  * the data arrives intact. Every cipher and data path variant is tested. The ciphers that carry GSO
  * frames whole are also tested on a link that is good enough for that. Requires root.
  *
- *    node dist/test/soak/transfers.js [--gib 1] [--cipher NAME,…] [--engine NAME,…] [--seed 1]
+ *    node test/soak/transfers.ts [--gib 1] [--cipher NAME,…] [--engine NAME,…] [--seed 1]
  *
  *    w1 10.40.0.1 ── [h1] ══ 1% loss, 2% reordering ══ [h2] ── 10.40.0.2 w2
  */

@@ -3,7 +3,7 @@
  * Measures underlay traffic with tcpdump, including Ethernet headers, while the mesh is idle and
  * when a host joins. Requires root and about 100 MB of memory per host.
  *
- *   node dist/test/soak/wire.js [--hosts 12] [--minutes 60] [--in-kernel] [--sizes]
+ *   node test/soak/wire.ts [--hosts 12] [--minutes 60] [--in-kernel] [--sizes]
  */
 import { readFileSync, statSync } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';

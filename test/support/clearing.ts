@@ -13,12 +13,13 @@ import { text } from 'node:stream/consumers';
 import { fileURLToPath } from 'node:url';
 import { errorText } from '../../lib/core/errors.ts';
 import { identifyProblem } from '../../lib/core/problem.ts';
+import { WEAVER } from './bundles.ts';
 import type { CallFault, CallsReply, CallsRequest } from './lab/failing-calls-agent.ts';
-import { type Host, type RouterOptions, WEAVER } from './lab/host.ts';
+import type { Host, RouterOptions } from './lab/host.ts';
 import { searchSize } from './thoroughness.ts';
 import { holdFor, underLoad, waitFor } from './wait.ts';
 
-const AGENT = fileURLToPath(new URL('lab/failing-calls-agent.js', import.meta.url));
+const AGENT = fileURLToPath(new URL('lab/failing-calls-agent.ts', import.meta.url));
 /** Long enough for two rounds of the host's reconciliation. All seconds are the router's. */
 const STEP_SECONDS = 11;
 /** Long enough for the slowest periodic check. */

@@ -1,19 +1,10 @@
 /** Loads and compares test vectors. See test/vectors/README.md. */
 import assert from 'node:assert/strict';
-import { existsSync, readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { toHex } from '../../lib/core/bytes.ts';
 
-/** The repository root, found by searching upwards from the compiled file. */
-export const projectRoot = findRoot(dirname(fileURLToPath(import.meta.url)));
-
-function findRoot(from: string): string {
-  if (existsSync(join(from, 'package.json'))) return from;
-  const parent = dirname(from);
-  if (parent === from) throw new Error('package.json not found above the tests');
-  return findRoot(parent);
-}
+export const projectRoot = join(import.meta.dirname, '../..');
 
 /** Parses a JSON test vector file. The result is cast to `T` without validation. */
 export function loadVectors<T>(file: string): T {

@@ -5,12 +5,12 @@
  * @tools kubectl kubernetes
  * @suite ci
  */
+
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { dirname, join, relative } from 'node:path';
+import { join, relative } from 'node:path';
 import { test } from 'node:test';
-import { fileURLToPath } from 'node:url';
 import {
   ValidatingAdmissionPolicy,
   ValidatingAdmissionPolicyBinding,
@@ -29,8 +29,8 @@ import { REPLACEMENT_POD_WAIT_MS } from '../../features/kubernetes/node/rollout-
 import { type Manifest, parseManifests as parse, renderChart } from '../support/chart.ts';
 import { findProgram } from '../support/cluster/programs.ts';
 import { runSync } from '../support/shell.ts';
+import { projectRoot } from '../support/vectors.ts';
 
-const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const folder = join(projectRoot, 'deploy/kubernetes');
 
 /**

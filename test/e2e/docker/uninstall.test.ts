@@ -3,7 +3,9 @@
  *
  * @tools docker iptables
  */
+
 import assert from 'node:assert/strict';
+import { DIST } from '../../support/bundles.ts';
 import { e2e } from '../../support/e2e.ts';
 import {
   bootDockerHosts,
@@ -11,7 +13,6 @@ import {
   removeContainers,
   requireCompose,
 } from '../../support/lab/compose-hosts.ts';
-import { projectRoot } from '../../support/vectors.ts';
 
 const PROJECT = 'services: { db: { image: busybox, stop_signal: SIGKILL } }';
 
@@ -36,7 +37,7 @@ e2e('Compose projects run again after the advice of a purge', ['unshare'], async
       docker create --label com.docker.compose.project.config_files=/srv/fifo,/dev/zero busybox`);
     // A purge leaves the settings alone if it finds the package's program.
     const output = await host.ok(
-      `rm /usr/bin/weave; ${process.execPath} ${projectRoot}/dist/scripts/stop.js --purge 2>&1`,
+      `rm /usr/bin/weave; ${process.execPath} ${DIST}/scripts/stop.js --purge 2>&1`,
     );
     assert.match(output, /^Removed the router/m);
     assert.doesNotMatch(output, /Kept \/etc/);

@@ -5,20 +5,19 @@
  *
  * @tools user-mode-linux
  */
+
 import assert from 'node:assert/strict';
-import { dirname, join } from 'node:path';
 import { test } from 'node:test';
-import { fileURLToPath } from 'node:url';
 import { requireUserModeLinux } from '../../support/lab/user-mode-linux.ts';
 import { requireTool } from '../../support/requirements.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
-const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 const TIMEOUT_MS = 120_000;
 
 const PROGRAM = `
-import { BridgeNetfilter } from '${distRoot}/host/bridge/bridge-netfilter.js';
-import { createHostDeps } from '${distRoot}/host/linux/host-deps.js';
-import { testEnv } from '${distRoot}/test/support/env.js';
+import { BridgeNetfilter } from '${projectRoot}/host/bridge/bridge-netfilter.ts';
+import { createHostDeps } from '${projectRoot}/host/linux/host-deps.ts';
+import { testEnv } from '${projectRoot}/test/support/env.ts';
 const say = (text) => console.log(text);
 const log = { error: say, warn: say, info: say, debug: say };
 const filter = new BridgeNetfilter('weave', createHostDeps({ engines: null }, testEnv({ log })));

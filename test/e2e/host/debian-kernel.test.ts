@@ -17,7 +17,7 @@ import { run } from '../../support/shell.ts';
 import { TOOL_CACHE } from '../../support/tool-cache.ts';
 
 const KERNEL = `${TOOL_CACHE}/debian-kernel`;
-const TEST_FILE = fileURLToPath(new URL('offload-guard.test.js', import.meta.url));
+const TEST_FILE = fileURLToPath(new URL('offload-guard.test.ts', import.meta.url));
 const TIMEOUT_MS = 18 * 60_000;
 
 /** Unpacks the kernel, and builds an initramfs that mounts the root and runs `$script` there. */

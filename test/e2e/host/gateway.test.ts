@@ -6,8 +6,9 @@
  */
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
+import { WEAVE } from '../../support/bundles.ts';
 import { e2e, waitFullMesh } from '../../support/e2e.ts';
-import { type Host, WEAVE } from '../../support/lab/host.ts';
+import type { Host } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import { waitFor } from '../../support/wait.ts';
 

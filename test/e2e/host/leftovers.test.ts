@@ -5,19 +5,20 @@
  *
  * @tools iptables
  */
+
 import assert from 'node:assert/strict';
 import { execFile, spawn } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { promisify } from 'node:util';
+import { DIST, WEAVE } from '../../support/bundles.ts';
 import { PASSWORD } from '../../support/e2e.ts';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
-import { projectRoot } from '../../support/vectors.ts';
 import { waitFor } from '../../support/wait.ts';
 
 const REPAIR_MS = 8_000;
-const CLEAN_UP = join(projectRoot, 'dist/router/clean-up-main.js');
+const CLEAN_UP = join(DIST, 'router/clean-up-main.js');
 
 /** Sets up a host with private files, processes and network, and a default-deny firewall. */
 const SET_UP = `
@@ -114,7 +115,7 @@ class Machine {
   }
 
   weave = (words: string): Promise<string> =>
-    this.run(`${process.execPath} ${projectRoot}/dist/cli/weave.js ${words} < /dev/null`);
+    this.run(`${process.execPath} ${WEAVE} ${words} < /dev/null`);
 
   state = (): Promise<readonly string[]> => Promise.all(STATE.map((command) => this.run(command)));
 

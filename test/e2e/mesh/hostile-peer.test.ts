@@ -8,8 +8,7 @@
  * @suite ci
  */
 import assert from 'node:assert/strict';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
 import type { Host } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
@@ -19,10 +18,7 @@ import { run } from '../../support/shell.ts';
 import { searchSize } from '../../support/thoroughness.ts';
 import { waitFor } from '../../support/wait.ts';
 
-const AGENT = join(
-  dirname(fileURLToPath(import.meta.url)),
-  '../../support/traffic/hostile-agent.ts',
-);
+const AGENT = join(import.meta.dirname, '../../support/traffic/hostile-agent.ts');
 const ATTACK_MS = searchSize(2_000, 6_000);
 /**
  * Generous, because the router must first drain the attack from its socket buffers, on as few as

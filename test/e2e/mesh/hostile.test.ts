@@ -11,8 +11,9 @@
 import assert from 'node:assert/strict';
 import { existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
+import { WEAVER } from '../../support/bundles.ts';
 import { attachWorkloadPerHost, e2e, PASSWORD, startMesh } from '../../support/e2e.ts';
-import { type Host, WEAVER } from '../../support/lab/host.ts';
+import type { Host } from '../../support/lab/host.ts';
 import type { Lab } from '../../support/lab/lab.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import { addAddresses, underlayAddresses } from '../../support/lab/underlay.ts';

@@ -24,7 +24,7 @@ import { waitFor } from '../../support/wait.ts';
 /** Time allowed for every host to disconnect from the removed host. */
 const DROP_DEADLINE_MS = 5_000;
 const KNOWN_DEADLINE_MS = 15_000;
-const AGENT = join(projectRoot, 'dist/test/support/traffic/gossip-agent.js');
+const AGENT = join(projectRoot, 'test/support/traffic/gossip-agent.ts');
 
 const passwordFile = (host: Host): string => join(host.folder, 'password');
 const passwordOf = (host: Host): string => readFileSync(passwordFile(host), 'utf8').trim();

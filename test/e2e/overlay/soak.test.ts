@@ -6,14 +6,13 @@
  * @tools iperf3
  */
 import assert from 'node:assert/strict';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { test } from 'node:test';
-import { fileURLToPath } from 'node:url';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
 import { run } from '../../support/shell.ts';
 import { searchSize } from '../../support/thoroughness.ts';
 
-const SOAK = join(dirname(fileURLToPath(import.meta.url)), '../../soak/run.ts');
+const SOAK = join(import.meta.dirname, '../../soak/run.ts');
 
 test('a short soak test under mixed load finds no leaks or inconsistent IPAM rings', async (t) => {
   if (!requireTun(t) || !requireNetns(t)) return;

@@ -3,17 +3,16 @@
  *
  * @tools aegis binutils cross-compiler lintian
  */
+
 import assert from 'node:assert/strict';
-import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
-import { arch, tmpdir } from 'node:os';
+import { readdirSync } from 'node:fs';
+import { arch } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
-import { inOuterNetwork } from '../../support/outer-network.ts';
+import { buildPackages } from '../../support/lab/packages.ts';
 import { requireTool } from '../../support/requirements.ts';
 import { run, runOk } from '../../support/shell.ts';
-import { projectRoot } from '../../support/vectors.ts';
 
-const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
 const SLOW = { timeoutMs: 300_000 };
 /** Tests build without compression, which takes longer than the rest of the build. */
 const UNCOMPRESSED = 'uses-no-compression-for-control-tarball,uses-no-compression-for-data-tarball';
@@ -25,18 +24,7 @@ for (const [architecture, triplet] of [
   test(`the ${architecture} Debian package passes lintian and declares its library dependencies`, async (t) => {
     const strip = architecture === arch() ? 'strip' : `${triplet}-strip`;
     if (!['lintian', 'dpkg-deb', strip].every((tool) => requireTool(t, tool))) return;
-    const out = mkdtempSync(join(tmpdir(), 'weave-lintian-'));
-    t.after(() => rmSync(out, { recursive: true }));
-    const options = [`--architecture=${architecture}`, '--uncompressed'];
-    const build = await run(inOuterNetwork([process.execPath, BUILD, ...options, '--out', out]), {
-      ...SLOW,
-      env: { npm_config_fetch_retries: '0' },
-    });
-    if (build.code !== 0 && /npm (error|ERR!)/.test(build.stderr)) {
-      t.skip(`needs Node from the npm registry: ${build.stderr.slice(0, 200)}`);
-      return;
-    }
-    assert.equal(build.code, 0, build.stderr);
+    const { packages: out } = await buildPackages(t, architecture);
     const packageFile = (extension: string): string | undefined =>
       readdirSync(out)
         .map((name) => join(out, name))

@@ -1,7 +1,7 @@
 /** Tests how `weave launch` saves and reuses its options and peers, and what it warns about. */
 import assert from 'node:assert/strict';
+import { WEAVE } from '../../support/bundles.ts';
 import { e2e } from '../../support/e2e.ts';
-import { WEAVE } from '../../support/lab/host.ts';
 import { run } from '../../support/shell.ts';
 
 /**

@@ -3,23 +3,25 @@
  *
  * @tools aegis binutils cross-compiler qemu-aarch64
  */
+
 import assert from 'node:assert/strict';
 import { cpSync, existsSync, symlinkSync } from 'node:fs';
 import { arch } from 'node:os';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import type { TestContext } from 'node:test';
-import { fileURLToPath } from 'node:url';
+import { WEAVER } from '../../support/bundles.ts';
 import { e2e } from '../../support/e2e.ts';
 import { addressOf, CniRuntime } from '../../support/lab/cni.ts';
 import type { Host, RouterKind } from '../../support/lab/host.ts';
-import { ownRouter, WEAVER } from '../../support/lab/host.ts';
+import { ownRouter } from '../../support/lab/host.ts';
 import { getAddressOwners } from '../../support/lab/ipam.ts';
+import { buildPackages } from '../../support/lab/packages.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import { inOuterNetwork } from '../../support/outer-network.ts';
 import { requireTool } from '../../support/requirements.ts';
 import { type RunResult, run } from '../../support/shell.ts';
+import { projectRoot } from '../../support/vectors.ts';
 
-const BUILD = join(dirname(fileURLToPath(import.meta.url)), '../../../deploy/package/build.ts');
 const BUILD_TIMEOUT_MS = 180_000;
 const RANGE = '10.38.0.0/16';
 const ARGS = ['--ipalloc-range', RANGE, '--ipalloc-default-subnet', RANGE];
@@ -29,15 +31,9 @@ const BARE = { PATH: '/usr/sbin:/sbin:/bin' };
 // Fail immediately if the npm registry is unreachable.
 process.env['npm_config_fetch_retries'] = '0';
 
-function build(out: string, architecture: string): Promise<RunResult> {
-  const options = ['--out', out, '--architecture', architecture, '--uncompressed'];
-  const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
-  return run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
-}
-
 /** Adds the loaders of the native libraries, which a package has only inside its bundles. */
 const addLoaders = (lib: string): void =>
-  cpSync(join(BUILD, '../../../lib'), join(lib, 'dist/lib'), { recursive: true });
+  cpSync(join(projectRoot, 'lib'), join(lib, 'lib'), { recursive: true });
 
 /** Libraries from Debian's cross toolchain, which QEMU needs to run arm64 binaries on x64. */
 const ARM64_LIBRARIES = '/usr/aarch64-linux-gnu';
@@ -56,13 +52,8 @@ e2e(
   [],
   async (lab, t) => {
     if (!requireTool(t, 'strip')) return;
-    const { code, stderr } = await build(lab.folder, arch());
-    if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
-      t.skip(`needs Node from the npm registry: ${stderr.slice(0, 200)}`);
-      return;
-    }
-    assert.equal(code, 0, stderr);
-    const folder = join(lab.folder, `weave-linux-${arch()}`);
+    const { packages } = await buildPackages(t, arch());
+    const folder = join(packages, `weave-linux-${arch()}`);
     const weaver = join(folder, 'weaver');
     const weave = join(folder, 'weave');
     const packaged: RouterKind = {
@@ -86,8 +77,8 @@ e2e(
     // The native libraries still load after they have been stripped.
     addLoaders(lib);
     const print = `
-    const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
-    const { loadSodiumNativeSecretbox } = await import('${lib}/dist/lib/sys/crypto/secretbox.js');
+    const { loadAesGcmBackend } = await import('${lib}/lib/sys/crypto/load-aead.ts');
+    const { loadSodiumNativeSecretbox } = await import('${lib}/lib/sys/crypto/secretbox.ts');
     console.log(loadAesGcmBackend().libraryName, (await loadSodiumNativeSecretbox())?.libraryName);`;
     const loaded = await run([join(lib, 'node'), '--input-type=module', '--eval', print]);
     assert.match(loaded.stdout, /^OpenSSL 3\S+ sodium-native$/m, loaded.stderr);
@@ -104,16 +95,11 @@ e2e(
 e2e(
   'the arm64 packages of weaver and weave start and load their native libraries',
   [],
-  async (lab, t) => {
+  async (_lab, t) => {
     const strip = arch() === 'arm64' ? 'strip' : 'aarch64-linux-gnu-strip';
     if (!requireArm64(t) || !requireTool(t, strip)) return;
-    const { code, stderr } = await build(lab.folder, 'arm64');
-    if (code !== 0 && /npm (error|ERR!)/.test(stderr)) {
-      t.skip(`needs Node for arm64 from the npm registry: ${stderr.slice(0, 200)}`);
-      return;
-    }
-    assert.equal(code, 0, stderr);
-    const lib = join(lab.folder, 'weave-linux-arm64/lib');
+    const { packages } = await buildPackages(t, 'arm64');
+    const lib = join(packages, 'weave-linux-arm64/lib');
     const start = (entry: string, ...args: string[]): Promise<RunResult> =>
       run([...ON_ARM64, join(lib, 'node'), join(lib, 'dist', entry), ...args], {
         timeoutMs: 60_000,
@@ -129,8 +115,8 @@ e2e(
     // ciphers.
     addLoaders(lib);
     const print = `
-    const { loadAesGcmBackend } = await import('${lib}/dist/lib/sys/crypto/load-aead.js');
-    const { loadAegisBackend } = await import('${lib}/dist/lib/sys/crypto/aegis.js');
+    const { loadAesGcmBackend } = await import('${lib}/lib/sys/crypto/load-aead.ts');
+    const { loadAegisBackend } = await import('${lib}/lib/sys/crypto/aegis.ts');
     console.log(loadAesGcmBackend().libraryName, loadAegisBackend()?.libraryName);`;
     const node = [...ON_ARM64, join(lib, 'node'), '--input-type=module'];
     const { stdout } = await run([...node, '--eval', print], { timeoutMs: 60_000 });
@@ -160,7 +146,7 @@ e2e(
     const out = join(lab.folder, 'image');
     const argv = inOuterNetwork([
       process.execPath,
-      join(BUILD, '../assemble-container-image.js'),
+      join(projectRoot, 'deploy/package/assemble-container-image.ts'),
       '--out',
       out,
     ]);

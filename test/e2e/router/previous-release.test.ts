@@ -7,8 +7,9 @@
  */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
+import { WEAVER } from '../../support/bundles.ts';
 import { e2e, PASSWORD, waitFullMesh } from '../../support/e2e.ts';
-import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.ts';
+import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.ts';
 import { changeRule, NAMED_ARGS, startNamed, undoRule } from '../../support/lab/named-hosts.ts';
 import { requirePreviousRelease } from '../../support/lab/previous-release.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';

@@ -8,8 +8,9 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
+import { WEAVER } from '../../support/bundles.ts';
 import { e2e, PASSWORD } from '../../support/e2e.ts';
-import { type Host, WEAVER } from '../../support/lab/host.ts';
+import type { Host } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import { waitFor } from '../../support/wait.ts';
 

@@ -3,8 +3,9 @@
  * is down, and leaves everything else intact.
  */
 import assert from 'node:assert/strict';
+import { WEAVE } from '../../support/bundles.ts';
 import { attachWorkloadPerHost, e2e } from '../../support/e2e.ts';
-import { type Host, WEAVE } from '../../support/lab/host.ts';
+import type { Host } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import type { Workload } from '../../support/lab/workload.ts';
 

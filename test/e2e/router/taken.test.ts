@@ -15,10 +15,11 @@ import {
   OPTIONAL_LISTENERS,
   type OptionalListenerName,
 } from '../../../lib/core/io/optional-listeners.ts';
+import { WEAVER } from '../../support/bundles.ts';
 import { e2e, PASSWORD } from '../../support/e2e.ts';
 import { FakeEngine } from '../../support/fakes/engine.ts';
 import { asService } from '../../support/lab/as-service.ts';
-import { type Host, ownRouter, type RouterKind, WEAVER } from '../../support/lab/host.ts';
+import { type Host, ownRouter, type RouterKind } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
 import { waitFor } from '../../support/wait.ts';
 

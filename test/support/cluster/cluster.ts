@@ -7,12 +7,13 @@
  *                                 ├─ node-2 198.51.100.2
  *                                 └─ NAT 198.51.100.3 ── node-3    with `lanOf`
  */
+
 import { readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import type { Family, Ip } from '../../../lib/core/ip.ts';
 import type { BackgroundProcess, Lab } from '../lab/lab.ts';
 import { type RunOptions, type RunResult, run } from '../shell.ts';
+import { projectRoot } from '../vectors.ts';
 import { waitFor } from '../wait.ts';
 import { ControlPlane, type ControlPlaneHost } from './control-plane.ts';
 import { buildImages } from './images.ts';
@@ -20,7 +21,6 @@ import { addLan, GATEWAY_NUMBER, type Lan, NETWORKS } from './networks.ts';
 import { ClusterNode } from './node.ts';
 import { findProgram, type Programs, searchPath } from './programs.ts';
 
-const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
 export const CHART = join(projectRoot, 'deploy/kubernetes/chart');
 const START_LIMIT_MS = 120_000;
 

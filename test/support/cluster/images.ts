@@ -2,6 +2,7 @@
  * Builds container images in `docker save` format, without a registry. The Weave Net
  * image follows the project's Dockerfile, and the other images are assembled from local binaries.
  */
+
 import { createHash } from 'node:crypto';
 import {
   copyFileSync,
@@ -12,23 +13,21 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs';
-import { basename, dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { basename, join } from 'node:path';
 import { debianMirror } from '../conda-forge.ts';
 import { addProgram, buildImageTree } from '../lab/image-tree.ts';
 import { inOuterNetwork } from '../outer-network.ts';
 import { runOk, runSync } from '../shell.ts';
 import { TOOL_CACHE } from '../tool-cache.ts';
+import { projectRoot } from '../vectors.ts';
 import { findProgram, type Programs, REFERENCE_PLUGINS } from './programs.ts';
-
-const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
 
 export const PAUSE_IMAGE = 'lab.test/pause:1';
 export const BUSYBOX_IMAGE = 'lab.test/busybox:1';
 export const KUBE_PROXY_IMAGE = 'lab.test/kube-proxy:1';
 /** Fully qualified name of the image that the manifests refer to. */
 const PRODUCT_IMAGE = `docker.io/library/weave-net:${
-  (JSON.parse(readFileSync(join(distRoot, '../package.json'), 'utf8')) as { version: string })
+  (JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8')) as { version: string })
     .version
 }`;
 
@@ -130,7 +129,7 @@ export function buildPolicyConformanceImage(
 /** Runs the Dockerfile with buildah, which takes minutes, and returns the archive path. */
 export async function buildDockerfile(folder: string): Promise<string> {
   const archive = join(folder, 'dockerfile.tar');
-  const script = join(distRoot, '../test/support/cluster/build-image.sh');
+  const script = join(projectRoot, 'test/support/cluster/build-image.sh');
   const [mirror] = debianMirror();
   if (mirror === undefined) throw new Error('building the image requires a Debian mirror');
   const argv = [script, join(TOOL_CACHE, 'buildah'), mirror, PRODUCT_IMAGE, archive];

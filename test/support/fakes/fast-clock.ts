@@ -3,7 +3,7 @@
  * minutes of behaviour in seconds. Worker threads and the wall clock are unaffected. Run the router
  * with DNS disabled, or its DNS thread would appear to miss heartbeats.
  *
- *   node --import 'file:///…/fast-clock.js?rate=10' router
+ *   node --import 'file:///…/fast-clock.ts?rate=10' router
  */
 import { isMainThread } from 'node:worker_threads';
 

@@ -1,7 +1,7 @@
 /**
  * Preload module that delays each of a router's writes to its address journal, like a busy SD card.
  *
- *   node --import 'file:///…/slow-disk.js?delayMs=2000' router
+ *   node --import 'file:///…/slow-disk.ts?delayMs=2000' router
  */
 import { type FileHandle, open } from 'node:fs/promises';
 import { setTimeout as delay } from 'node:timers/promises';

@@ -1,14 +1,15 @@
 /** Hosts on which Weave Net has never been installed or configured, as with a fresh clone. */
+
 import { join } from 'node:path';
-import { projectRoot } from '../vectors.ts';
+import { DIST } from '../bundles.ts';
 import type { Lab } from './lab.ts';
 import { switchedHosts } from './topologies.ts';
 import { NEAR } from './underlay.ts';
 import { WholeHost } from './whole-host.ts';
 
 /** What `npm start` and `npm stop` run once the clone is built. */
-export const NPM_START = `${process.execPath} ${join(projectRoot, 'dist/scripts/start.js')}`;
-export const NPM_STOP = `${process.execPath} ${join(projectRoot, 'dist/scripts/stop.js')}`;
+export const NPM_START = `${process.execPath} ${join(DIST, 'scripts/start.js')}`;
+export const NPM_STOP = `${process.execPath} ${join(DIST, 'scripts/stop.js')}`;
 
 /**
  * Boots up to three hosts on one switch.

@@ -1,14 +1,13 @@
 /** Minimal CNI runtime that invokes plugins for lab pods according to the CNI specification. */
 
 import { existsSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { assertDeclared } from '../../runner/declarations.ts';
+import { DIST } from '../bundles.ts';
 import { run } from '../shell.ts';
 import type { Host } from './host.ts';
 
-const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
-export const WEAVE_NET = join(distRoot, 'workloads/cni/plugin/weave-net.cjs');
+export const WEAVE_NET = join(DIST, 'workloads/cni/plugin/weave-net.cjs');
 /** Directory where Debian's containernetworking-plugins package installs its plugins. */
 export const DEBIAN_PLUGINS = '/usr/lib/cni';
 const CALL_TIMEOUT_MS = 120_000;

@@ -53,7 +53,7 @@ const FILE_FUNCTIONS = ['readFileSync', 'writeFileSync', 'renameSync', 'fsyncSyn
 const ASYNC_FILE_FUNCTIONS = ['rename'];
 /** The methods that one caller uses for several tables or files, which are named in the site. */
 const SHARED_CALLS = ['nft.apply', 'nft.fingerprint', 'fs.rename'];
-const DIST = new URL('../../../', import.meta.url).href;
+const ROOT_URL = new URL('../../../', import.meta.url).href;
 /** The number of calling files, and of words in the arguments, that tell call sites apart. */
 const SITE_CALLERS = 3;
 const SITE_WORDS = 5;
@@ -67,10 +67,10 @@ const isSpent = (): boolean => fault?.isSingle === true && failures > 0;
 /** Describes the current call, or returns null if it does not come directly from the product. */
 function describeSite(name: string, args: readonly unknown[]): string | null {
   const frames = (new Error().stack ?? '').split('\n').slice(3);
-  if (!frames[0]?.includes(DIST)) return null;
+  if (!frames[0]?.includes(ROOT_URL)) return null;
   const callers = new Map<string, string>();
   for (const frame of frames) {
-    const [file = 'test/', line] = frame.split(DIST)[1]?.split(':') ?? [];
+    const [file = 'test/', line] = frame.split(ROOT_URL)[1]?.split(':') ?? [];
     if (!file.startsWith('test/') && !callers.has(file)) callers.set(file, `${file}:${line}`);
   }
   const subject = SHARED_CALLS.includes(name) ? inspect(args[1]).replace(/^'\/.*\//, '') : '';

@@ -2,16 +2,17 @@
  * A lab host: a network namespace with an underlay address and a router process. Provides access to
  * the router's CLI and API, and injects underlay faults.
  */
+
 import { existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { request } from 'node:http';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 import { text as readText } from 'node:stream/consumers';
-import { fileURLToPath } from 'node:url';
 import { createHostActions } from '../../../cli/io/create-host-actions.ts';
 import { runCli } from '../../../cli/run.ts';
 import { createHttpTransport } from '../../../lib/api/io/http-transport.ts';
 import { listCandidateApiAddresses } from '../../../lib/api/router-address.ts';
 import { formatEndpoint, parseIp } from '../../../lib/core/ip.ts';
+import { WEAVE, WEAVER } from '../bundles.ts';
 import type { ConnectionStatusReport, ServedReport } from '../served-report.ts';
 import { type RunResult, runSync } from '../shell.ts';
 import { FINE_INTERVAL_MS, generousTimeoutMs, waitFor } from '../wait.ts';
@@ -19,10 +20,6 @@ import { asService } from './as-service.ts';
 import type { BackgroundProcess, Lab } from './lab.ts';
 import { buildSysctlCommand, getHostSysctls } from './stock-sysctls.ts';
 import { nftMatch } from './underlay.ts';
-
-const distRoot = join(dirname(fileURLToPath(import.meta.url)), '../../..');
-export const WEAVER = join(distRoot, 'router/main.js');
-export const WEAVE = join(distRoot, 'cli/weave.js');
 
 /** How long to wait for a router to start responding. */
 const START_DEADLINE_MS = 15_000;
@@ -109,7 +106,7 @@ export const ownRouter: RouterKind = {
 export const routerWithoutIpv6: RouterKind = {
   argv: (host, options) => [
     process.execPath,
-    join(distRoot, 'test/support/lab/without-ipv6.js'),
+    join(import.meta.dirname, 'without-ipv6.ts'),
     ...ownRouter.argv(host, options),
   ],
   env: ownRouter.env,

@@ -2,21 +2,13 @@
  * Builds the container image's file tree without a registry. Replays the COPY and `ln -s` steps of
  * the Dockerfile's last stage, and uses local binaries in place of Debian packages.
  */
-import { execFileSync, spawnSync } from 'node:child_process';
-import {
-  chmodSync,
-  copyFileSync,
-  cpSync,
-  existsSync,
-  mkdirSync,
-  readFileSync,
-  symlinkSync,
-} from 'node:fs';
-import { basename, dirname, join, relative } from 'node:path';
-import { fileURLToPath } from 'node:url';
-import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.ts';
 
-const projectRoot = join(dirname(fileURLToPath(import.meta.url)), '../../../..');
+import { execFileSync, spawnSync } from 'node:child_process';
+import { copyFileSync, cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
+import { basename, dirname, join, relative } from 'node:path';
+import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.ts';
+import { projectRoot } from '../vectors.ts';
+
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');
 /** Binaries from the image's packages that the router and the policy controller run. */
 const PROGRAMS = [
@@ -48,8 +40,6 @@ export function buildImageTree(root: string): ImageTree {
   for (const [, target = '', link = ''] of stage.matchAll(/ln -s (\S+) (\S+)/g)) {
     mkdirSync(join(root, dirname(link)), { recursive: true });
     symlinkSync(target, join(root, link));
-    // Make the target executable, as `npm run build` does. A plain `tsc` build does not.
-    if (existsSync(join(root, target))) chmodSync(join(root, target), 0o755);
   }
   for (const program of [process.execPath, ...PROGRAMS.map(pathOf)]) addProgram(root, program);
   for (const folder of ['proc', 'sys', 'dev', 'tmp', 'run', 'weavedb', 'host/etc']) {

@@ -1,6 +1,8 @@
 /** Runs the DaemonSet container's entry point on a lab host. */
+
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { WEAVE } from '../bundles.ts';
 import { projectRoot } from '../vectors.ts';
 import type { Host } from './host.ts';
 import type { BackgroundProcess } from './lab.ts';
@@ -98,7 +100,7 @@ export class KubeNode {
       this.state,
       this.#runOf(label),
     ];
-    const argv = [...folders, process.execPath, join(projectRoot, 'dist/cli/weave.js'), ...args];
+    const argv = [...folders, process.execPath, WEAVE, ...args];
     const env = { WEAVE_SOCKET: host.socketPath };
     const { stdout, stderr } = await host.lab.exec(host.netns, argv, { env });
     return stdout + stderr;

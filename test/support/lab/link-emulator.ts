@@ -4,7 +4,7 @@
  * the impairments, write them to SETTINGS_FILE as JSON. The process deletes the file once it has
  * applied them.
  *
- *   node link-emulator.js NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
+ *   node link-emulator.ts NETNS_A NETNS_B DEVICE SEED SETTINGS_FILE
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { requestShortTimeSlice, setThreadNice } from '../../../lib/sys/cpu-scheduling.ts';

@@ -2,17 +2,26 @@
  * Builds the packages for the local architecture, and creates a bridge for the machines that
  * install them.
  */
-import assert from 'node:assert/strict';
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
 import { arch, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { readPackageVersion } from '../../../lib/core/io/package-file.ts';
+import { DIST } from '../bundles.ts';
 import { inOuterNetwork } from '../outer-network.ts';
 import { requireTool, requireTun } from '../requirements.ts';
-import { run, runOk } from '../shell.ts';
+import { runOk } from '../shell.ts';
 import { projectRoot } from '../vectors.ts';
 
-const BUILD = join(projectRoot, 'dist/deploy/package/build.js');
+const BUILD = join(projectRoot, 'deploy/package/build.ts');
 const BUILD_TIMEOUT_MS = 300_000;
 
 /** The built packages and the bridge, in a form that can be passed to `Machine.boot`. */
@@ -36,17 +45,26 @@ export async function providePackages(t: TestContext): Promise<Packages | null> 
   return { bridge: 'cable', ...(await buildPackages(t, arch())) };
 }
 
+/** Builds the packages in `$1/$2` unless they exist, deletes other versions, and copies them to `$3`. */
+const BUILD_ONCE = `cd "$1"; name=$2 copy=$3; shift 3
+  if [ ! -d "$name" ]; then rm -rf -- *; "$@" --out "$PWD/new"; mv new "$name"; fi
+  cp -a --reflink=auto "$name/." "$copy"`;
+
+/** Returns a test's own copy of the packages, which are built once for each version. */
 export async function buildPackages(
   t: TestContext,
   architecture: string,
 ): Promise<Omit<Packages, 'bridge'>> {
   const packages = mkdtempSync(join(tmpdir(), 'weave-package-'));
   t.after(() => rmSync(packages, { recursive: true }));
-  const options = ['--architecture', architecture, '--uncompressed', '--out', packages];
+  const cache = join(projectRoot, '.tmp/test-packages', architecture);
+  mkdirSync(cache, { recursive: true });
+  const hasAegis = existsSync(join(DIST, `aegis/${architecture}.so`));
+  const name = `${readPackageVersion(import.meta.url)}${hasAegis ? '-aegis' : ''}`;
+  const build = [process.execPath, BUILD, '--architecture', architecture, '--uncompressed'];
+  const once = ['flock', cache, 'sh', '-ec', BUILD_ONCE, 'sh', cache, name, packages, ...build];
   // The build needs network access to download Node from the npm registry.
-  const argv = inOuterNetwork([process.execPath, BUILD, ...options]);
-  const { code, stderr } = await run(argv, { timeoutMs: BUILD_TIMEOUT_MS });
-  assert.equal(code, 0, stderr);
+  await runOk(inOuterNetwork(once), { timeoutMs: BUILD_TIMEOUT_MS });
   const [deb = ''] = readdirSync(packages).filter((name) => name.endsWith('.deb'));
   return { packages, deb };
 }

@@ -3,6 +3,7 @@
  * terminal. It starts from an overlay of the test machine's files, as if the package had just been
  * installed.
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
@@ -10,6 +11,7 @@ import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'n
 import { join } from 'node:path';
 import { stripVTControlCharacters } from 'node:util';
 import { POST_INSTALL_SCRIPT } from '../../../deploy/package/maintainer-scripts.ts';
+import { DIST } from '../bundles.ts';
 import { type RunResult, run, runOk, runSync } from '../shell.ts';
 import { projectRoot } from '../vectors.ts';
 import { waitFor } from '../wait.ts';
@@ -125,7 +127,7 @@ export class WholeHost {
   }
 
   /** Makes `weave` and `weaver` run the programs of a build. It replaces no running router. */
-  installPrograms(dist = join(projectRoot, 'dist')): void {
+  installPrograms(dist = DIST): void {
     const node = (program: string): string => `${process.execPath} ${join(dist, program)}`;
     this.#write('/usr/bin/weave', `#!/bin/sh\nexec ${node('cli/weave.js')} "$@"\n`, 0o755);
     this.#write('/usr/bin/weaver', `#!/bin/sh\nexec ${node('router/main.js')} "$@"\n`, 0o755);

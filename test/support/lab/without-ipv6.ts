@@ -2,7 +2,7 @@
  * Executes a command as if the kernel had been booted with `ipv6.disable=1`: creating IPv6 sockets
  * fails, and the IPv6 sysctls are hidden.
  *
- *   node without-ipv6.js PROGRAM ARGUMENT...
+ *   node without-ipv6.ts PROGRAM ARGUMENT...
  *
  * Source: seccomp(2), "The sock_fprog structure"; linux/bpf_common.h.
  */

@@ -3,14 +3,13 @@
  * traffic.
  */
 import { readFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
-import { fileURLToPath } from 'node:url';
+import { join } from 'node:path';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.ts';
 import { secondsUnderLoad, waitFor } from '../wait.ts';
 import type { Host } from './host.ts';
 import type { BackgroundProcess } from './lab.ts';
 
-export const AGENT = join(dirname(fileURLToPath(import.meta.url)), 'agent.js');
+export const AGENT = join(import.meta.dirname, 'agent.ts');
 
 export interface PingResult {
   readonly sent: number;

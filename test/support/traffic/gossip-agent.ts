@@ -1,7 +1,7 @@
 /**
  * Test peer that connects to a router with the password and sends one message on a gossip channel.
  *
- *   WEAVE_PASSWORD=… node gossip-agent.js ADDRESS CHANNEL HEX
+ *   WEAVE_PASSWORD=… node gossip-agent.ts ADDRESS CHANNEL HEX
  */
 import { connect } from 'node:net';
 import { encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';

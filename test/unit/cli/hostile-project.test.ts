@@ -28,8 +28,8 @@ const withNetwork = (key: string, settings: object): string =>
 
 /** Calls the command with a router that reports a running plugin. */
 const PROGRAM = `
-const { COMMANDS } = await import(process.argv[1] + '/command-list.js');
-const { dispatchCommand } = await import(process.argv[1] + '/command-line-parser.js');
+const { COMMANDS } = await import(process.argv[1] + '/command-list.ts');
+const { dispatchCommand } = await import(process.argv[1] + '/command-line-parser.ts');
 const print = (text) => console.log(text);
 const context = { router: { report: () => ({ plugin: {}, nickname: 'home' }) }, stdout: print, printNote: print };
 await dispatchCommand(COMMANDS, ['compose'], () => context).catch(({ message }) => print(message));`;
@@ -52,7 +52,7 @@ async function attack(t: TestContext, yaml: string, setUp = ':') {
   await runOk(['sh', '-ec', script + setUp], { input: yaml });
   const project = join(root, 'project');
   const node = [process.execPath, '--input-type=module', '-e', PROGRAM];
-  const { stdout, stderr } = await run(['env', '-C', project, ...node, `${projectRoot}/dist/cli`], {
+  const { stdout, stderr } = await run(['env', '-C', project, ...node, `${projectRoot}/cli`], {
     env: { PATH: `${root}/bin:${bin}:${process.env['PATH']}`, XDG_CACHE_HOME: `${root}/cache` },
   });
   assert.equal(stderr, '');

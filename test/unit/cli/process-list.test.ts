@@ -1,16 +1,16 @@
 /** Tests where a join token appears in the process list, and that a caller's arguments are kept. */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readdirSync, readFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
-import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { formatJoinToken } from '../../../lib/api/join/token.ts';
 import { systemRandom } from '../../../lib/sys/random.ts';
+import { WEAVE } from '../../support/bundles.ts';
 import { requireRoot } from '../../support/requirements.ts';
 import { type RunResult, run } from '../../support/shell.ts';
-import { projectRoot } from '../../support/vectors.ts';
 import { waitFor } from '../../support/wait.ts';
 
 const [id, secret, issuer] = [8, 16, 16].map((count) => systemRandom.bytes(count));
@@ -50,7 +50,7 @@ async function watchJoin(
     });
   });
   const { port } = server.address() as AddressInfo;
-  const weave = `${process.execPath} ${join(projectRoot, 'dist/cli/weave.js')} --socket /none`;
+  const weave = `${process.execPath} ${WEAVE} --socket /none`;
   const ended = start(`${weave} join 127.0.0.1:${port} ${words}; exit $?`);
   // If the command exits without connecting, fail with its error output.
   const first = await Promise.race([seen, ended]);
@@ -71,7 +71,7 @@ test('a join token passed as an argument is removed from our own command line on
 test("a calling script's arguments stay as they are", async (t) => {
   if (!requireRoot(t)) return;
   const script = '"$2" "$3" --socket /none dns-lookup "$1"; echo "$1"; cat /proc/$$/cmdline; exit';
-  const weave = join(projectRoot, 'dist/cli/weave.js');
+  const weave = WEAVE;
   const { stdout } = await run(['sh', '-c', script, 'sh', TOKEN, process.execPath, weave]);
   assert.equal(stdout.split(TOKEN).length - 1, 2, stdout);
 });
@@ -86,7 +86,7 @@ test('a join token read from standard input does not appear in the process list'
 
 test('weave join exits although standard input stays open after the token', async (t) => {
   if (!requireRoot(t)) return;
-  const weave = join(projectRoot, 'dist/cli/weave.js');
+  const weave = WEAVE;
   const child = spawn(process.execPath, [weave, '--socket', '/none', 'join', '127.0.0.1:1']);
   t.after(() => child.kill());
   child.stdin.write('not a token\n');

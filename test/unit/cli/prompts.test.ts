@@ -10,8 +10,8 @@ const cliModule = (path: string) => new URL(`../../../cli/${path}`, import.meta.
 /** Runs a prompt, and types the keys once it is visible. Expected errors are printed as by `weave`. */
 async function typeAt(call: string, keys: string): Promise<string> {
   const program = `
-    import { confirm, readJoinToken } from '${cliModule('io/prompts.js')}';
-    import { toCliCommandError } from '${cliModule('command-interface.js')}';
+    import { confirm, readJoinToken } from '${cliModule('io/prompts.ts')}';
+    import { toCliCommandError } from '${cliModule('command-interface.ts')}';
     await ${call}.then(String).then(console.log, (error) => console.log(toCliCommandError(error).message));`;
   const command = 'exec "$NODE" --input-type=module --eval "$PROGRAM"';
   const child = spawn('script', ['--quiet', '--return', '--command', command, '/dev/null'], {
@@ -46,7 +46,7 @@ const TOKEN = `weave-${'Ab0'.repeat(18)}`;
 const WRAPPED = `"${TOKEN.slice(0, 30)}\n  ${TOKEN.slice(30)}"`;
 
 test('a token is read from a pipe after blank lines, in quotes, and wrapped', () => {
-  const program = `import { readJoinToken } from '${cliModule('io/prompts.js')}';
+  const program = `import { readJoinToken } from '${cliModule('io/prompts.ts')}';
     console.log(await readJoinToken(null));`;
   const input = `\ufeff\r\n\r\n${WRAPPED}\r\nthe next command\n`;
   const argv = ['--input-type=module', '--eval', program];

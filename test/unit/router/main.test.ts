@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { test } from 'node:test';
-import { WEAVER } from '../../support/lab/host.ts';
+import { WEAVER } from '../../support/bundles.ts';
 
 test('SIGHUP during startup does not kill the router', async () => {
   // With an unwritable state directory, the router fails before it changes anything on this

@@ -42,7 +42,7 @@ test('npm test runs only the short suite unless tests are selected explicitly', 
 
 for (const words of [['nonsense'], ['--hepl'], ['unit', '--only', 'no-file-has-this-name']]) {
   test(`npm test -- ${words.join(' ')} fails with a one-line error that names the bad argument`, async () => {
-    const argv = [process.execPath, join(projectRoot, 'dist/test/run.js'), ...words];
+    const argv = [process.execPath, join(projectRoot, 'test/run.ts'), ...words];
     const { code, stdout, stderr } = await run(argv);
     assert.notEqual(code, 0);
     assert.equal(stdout, '');

@@ -1,4 +1,5 @@
-/** Tests the bootstrap script that `npm start` and `npm test` run before anything is compiled. */
+/** Tests the bootstrap script that `npm start` and `npm test` run before anything is installed. */
+
 import assert from 'node:assert/strict';
 import {
   cpSync,
@@ -13,6 +14,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { pathToFileURL } from 'node:url';
+import { DIST } from '../../support/bundles.ts';
 import { requireTool } from '../../support/requirements.ts';
 import { type RunResult, run } from '../../support/shell.ts';
 import { projectRoot } from '../../support/vectors.ts';
@@ -27,7 +29,8 @@ function temporaryFolder(t: TestContext): string {
 
 test('npm start, test and release print --help without installing or building anything', async (t) => {
   const folder = temporaryFolder(t);
-  cpSync(scripts, join(folder, 'scripts'), { recursive: true });
+  for (const path of ['package.json', 'scripts', 'lib', 'cli'])
+    cpSync(join(projectRoot, path), join(folder, path), { recursive: true });
   for (const verb of ['start', 'test', 'release']) {
     const argv = [process.execPath, join(folder, 'scripts/bootstrap.mjs'), verb, '--help'];
     const { code, stdout, stderr } = await run(argv);
@@ -72,14 +75,15 @@ test('npm start downloads a newer Node if the installed one is too old', async (
 });
 
 test('only the Node versions that `engines` admits are supported', async () => {
-  const program = `import { isSupportedNode } from '${pathToFileURL(join(scripts, 'supported-node.mjs'))}';
-    const { engines } = JSON.parse(fs.readFileSync('${join(projectRoot, 'package.json')}'));
+  const program = `import { findNodeProblem } from '${pathToFileURL(join(scripts, 'supported-node.mjs'))}';
     console.log(['20.19.0', '24.24.0', '25.9.0', '26.0.0', '100.0.0'].filter((node) => {
       Object.defineProperty(process, 'versions', { value: { node } });
-      return isSupportedNode(engines.node);
-    }).join());`;
+      return findNodeProblem() === null;
+    }).join());
+    Object.defineProperty(process, 'features', { value: { typescript: false } });
+    console.log(findNodeProblem());`;
   const { stdout } = await run([process.execPath, '--input-type=module', '--eval', program]);
-  assert.equal(stdout, '26.0.0,100.0.0\n');
+  assert.equal(stdout, '26.0.0,100.0.0\nThis build of Node 100.0.0 cannot run TypeScript.\n');
 });
 
 test('the npm package, which has no lock file, gets the dependencies that the tests use', () => {
@@ -87,6 +91,13 @@ test('the npm package, which has no lock file, gets the dependencies that the te
   const { packages } = read('package-lock.json');
   for (const [name, version] of Object.entries(read('package.json').dependencies))
     assert.equal(version, packages[`node_modules/${name}`].version, name);
+});
+
+test('package.json has none of the scripts that make a global install from Git fail', () => {
+  const { scripts } = JSON.parse(readFileSync(join(projectRoot, 'package.json'), 'utf8'));
+  // The list is from #prepareDir in lib/git.js of pacote, which npm 11 uses.
+  for (const name of ['postinstall', 'build', 'preinstall', 'install', 'prepack', 'prepare'])
+    assert.ok(!scripts[name], name);
 });
 
 test('an unreachable npm registry produces a clear error message', async (t) => {
@@ -102,7 +113,7 @@ test('an unreachable npm registry produces a clear error message', async (t) => 
     join(folder, 'package-lock.json'),
     JSON.stringify({ lockfileVersion: 3, requires: true, packages }),
   );
-  const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
+  const module = pathToFileURL(join(scripts, 'install-npm-packages.ts')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
     console.log(await installPackages(${JSON.stringify(folder)}, 'runtime', 0, 1000));
@@ -129,7 +140,7 @@ test('build tools are installed only for development, even with NODE_ENV=product
   write('tool/package.json', { name: 'tool', version: '1.0.0' });
   write('package.json', { devDependencies });
   write('package-lock.json', { lockfileVersion: 3, requires: true, packages });
-  const module = pathToFileURL(join(scripts, 'install-npm-packages.mjs')).href;
+  const module = pathToFileURL(join(scripts, 'install-npm-packages.ts')).href;
   const program = `
     const { installPackages } = await import(${JSON.stringify(module)});
     const { existsSync } = await import('node:fs');
@@ -141,23 +152,10 @@ test('build tools are installed only for development, even with NODE_ENV=product
   assert.equal((await run(argv, { env })).stdout, 'null false\nnull true\nnull true\n');
 });
 
-test('a build removes compiled files whose sources were deleted', async (t) => {
-  const folder = temporaryFolder(t);
-  const { removeOrphans } = await import(pathToFileURL(join(scripts, 'build.mjs')).href);
-  mkdirSync(join(folder, 'core'));
-  const names = ['core/here.js', 'core/here.js.map', 'core/gone.js', 'core/gone.js.map', 'notes'];
-  for (const name of names) writeFileSync(join(folder, name), '');
-  removeOrphans(folder, ['core/here.ts']);
-  assert.deepEqual(
-    names.filter((name) => existsSync(join(folder, name))),
-    ['core/here.js', 'core/here.js.map', 'notes'],
-  );
-});
-
 test('large system packages are listed and installed only after the user confirms', async (t) => {
   const folder = temporaryFolder(t);
   writeFileSync(join(folder, 'apt-get'), '');
-  const module = pathToFileURL(join(scripts, 'debian-packages.mjs')).href;
+  const module = pathToFileURL(join(scripts, 'debian-packages.ts')).href;
   const confirm = async (isTerminal: boolean, input: string): Promise<string> => {
     const program = `
       const { confirmInstall } = await import(${JSON.stringify(module)});
@@ -176,7 +174,7 @@ test('large system packages are listed and installed only after the user confirm
 });
 
 test('the loopback demo shows a handshake, MAC learning and encryption without any tools', async () => {
-  const argv = [process.execPath, join(projectRoot, 'dist/scripts/demo-loopback.js')];
+  const argv = [process.execPath, join(DIST, 'scripts/demo-loopback.js')];
   const { code, stdout, stderr } = await run(argv, { env: { PATH: '' }, timeoutMs: 120_000 });
   assert.deepEqual([code, stderr], [0, '']);
   assert.match(stdout, /host2 -> host1 at 127\.0\.0\.1:\d+: established, protocol 3, aes-256-gcm/);

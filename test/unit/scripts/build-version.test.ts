@@ -3,22 +3,18 @@
  *
  * @tools git rpm
  */
+
 import assert from 'node:assert/strict';
 import { execFileSync, spawnSync } from 'node:child_process';
 import { mkdirSync, mkdtempSync, rmSync, utimesSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { pathToFileURL } from 'node:url';
 import { toPackageManagerVersion } from '../../../deploy/package/package-contents.ts';
 import { isSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { deriveBuildVersion } from '../../../scripts/build-version.ts';
 import { findPreviousReleaseTag } from '../../support/lab/previous-release.ts';
 import { requireTool } from '../../support/requirements.ts';
-import { projectRoot } from '../../support/vectors.ts';
-
-const { deriveBuildVersion } = (await import(
-  pathToFileURL(join(projectRoot, 'scripts/build-version.mjs')).href
-)) as { deriveBuildVersion(root: string, sources: string[], given?: string): string };
 
 /** Creates a repository whose clock starts at 2027-01-15 08:00:00 and advances with each change. */
 function createRepository(t: TestContext) {

@@ -1,15 +1,11 @@
 /** Tests what `npm start` does and advises on hosts that lack privileges or tools. */
 import assert from 'node:assert/strict';
-import { join } from 'node:path';
 import { test } from 'node:test';
-import { pathToFileURL } from 'node:url';
-import { projectRoot } from '../../support/vectors.ts';
+import { installAdvice } from '../../../scripts/find-required-tools.ts';
+import { type HostFacts, planStart } from '../../../scripts/plan-npm-start.ts';
 
-const load = (name: string) => import(pathToFileURL(join(projectRoot, 'scripts', name)).href);
-const { planStart } = await load('plan-npm-start.mjs');
-const { installAdvice } = await load('find-required-tools.mjs');
-
-const ROOT = {
+const ROOT: HostFacts = {
+  isConfigured: false,
   isRoot: true,
   hasNetAdmin: true,
   hasSysAdmin: true,

@@ -6,4 +6,4 @@ inputs:
 plugins:
   - local: protoc-gen-es
     out: ../generated
-    opt: [target=ts, import_extension=js]
+    opt: [target=ts, import_extension=ts]

@@ -2,7 +2,7 @@
  * The process that `agent.ts` runs inside a pod. It serves TCP, UDP and SCTP on the given ports,
  * captures marked frames on the device, and executes commands from `ORDERS` until stdin closes.
  *
- *   node agent-main.js DEVICE|- [PORT…]      JSON lines: [id, command, arguments] → [id, result]
+ *   node agent-main.ts DEVICE|- [PORT…]      JSON lines: [id, command, arguments] → [id, result]
  *
  * Raw frames and SCTP require CAP_NET_RAW. Source: packet(7).
  */

@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts';
 import { projectRoot } from '../../vectors.ts';
 import type { Orders } from './agent-main.ts';
 
-const MAIN = join(projectRoot, 'dist/test/support/policies/kernel/agent-main.js');
+const MAIN = join(projectRoot, 'test/support/policies/kernel/agent-main.ts');
 /** Command prefix that drops all capabilities. */
 const DROP_CAPABILITIES = ['setpriv', '--bounding-set=-all', '--inh-caps=-all', '--no-new-privs'];
 

@@ -84,7 +84,7 @@ test('a full set does not hide behind a refusal', () => {
 test('no rule drops or rejects a packet without naming a cause', () => {
   // This finds the verdict at the end of a string or of a line, in a file that builds rules.
   const verdict = /(^\s+|['`]|[^\s/*] )(drop|reject( with [\w -]+)?)( comment .*)?(['`;]|$)/;
-  const lines = SOURCES.filter(({ text }) => /\/(nft-[\w-]+|layout|rule-syntax)\.js'/.test(text))
+  const lines = SOURCES.filter(({ text }) => /\/(nft-[\w-]+|layout|rule-syntax)\.ts'/.test(text))
     .filter(({ path }) => path !== 'host/firewall/rule-syntax.ts')
     .flatMap(({ path, text }) => text.split('\n').map((line) => ({ path, line })))
     .filter(({ line }) => !/^\s*(\/\/|\/?\*)/.test(line) && verdict.test(line))

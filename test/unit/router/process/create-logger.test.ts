@@ -79,8 +79,8 @@ test('each JSON log line contains one object with level, time, message and field
 /** Runs `body` in a process that logs as the router does. */
 function spawnLogger(body: string) {
   const directory = new URL('../../../../router/process/', import.meta.url);
-  const code = `const { createLogger } = await import('${directory}create-logger.js');
-    const m = await import('${directory}standard-error.js');
+  const code = `const { createLogger } = await import('${directory}create-logger.ts');
+    const m = await import('${directory}standard-error.ts');
     const log = createLogger({ level: 'info', format: 'text' }, {
       clock: { wallMs: Date.now }, write: m.writeToStandardError,
       isStalled: m.isStandardErrorStalled });

@@ -1,4 +1,5 @@
 /** Tests that a dry-run router exits together with the router that started it. */
+
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -6,10 +7,10 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { WEAVER } from '../../../support/bundles.ts';
 import { requireNetns } from '../../../support/requirements.ts';
 import { waitFor } from '../../../support/wait.ts';
 
-const MAIN = join(import.meta.dirname, '../../../../router/main.ts');
 const LIMIT_MS = 60_000;
 
 test('a dry-run router exits when the IPC channel to its parent closes', async (t) => {
@@ -22,7 +23,7 @@ test('a dry-run router exits when the IPC channel to its parent closes', async (
     'unshare',
     [
       ...['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'],
-      ...[process.execPath, MAIN, ...options, '--no-dns', '--plugin=false', '--password='],
+      ...[process.execPath, WEAVER, ...options, '--no-dns', '--plugin=false', '--password='],
     ],
     { stdio: ['ignore', 'ignore', 'ignore', 'ipc'] },
   );

@@ -1,4 +1,5 @@
 /** Tests that a bundle runs correctly whatever state its code cache is in. */
+
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
@@ -6,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { getCodeCachePath, runBundle } from '../../../../../lib/core/io/code-cache.ts';
-import { projectRoot } from '../../../../support/vectors.ts';
+import { DIST } from '../../../../support/bundles.ts';
 
 test('a stale, damaged or missing code cache is ignored', (t) => {
   const directory = mkdtempSync(join(tmpdir(), 'code-cache-'));
@@ -20,7 +21,7 @@ test('a stale, damaged or missing code cache is ignored', (t) => {
     return [Reflect.get(globalThis, 'bundleResult'), isCached];
   };
   write('old');
-  execFileSync(process.execPath, [join(projectRoot, 'dist/scripts/write-code-cache.js'), path]);
+  execFileSync(process.execPath, [join(DIST, 'scripts/write-code-cache.js'), path]);
   assert.equal(statSync(cachePath).mode & 0o022, 0, 'only the owner may write to the cache');
   assert.deepEqual(run(), ['old', true]);
 

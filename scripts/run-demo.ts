@@ -6,21 +6,21 @@
 
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
-import { createServer } from 'node:net';
+import { createServer, type Server } from 'node:net';
 import { join } from 'node:path';
-import { formatStartCommand } from './own-commands.mjs';
+import { formatStartCommand } from './own-commands.ts';
 
 const DASHBOARD_PORT = 6782;
 
 /** Returns the options of unshare(1) that create the demo's namespaces. */
-export const unshareOptions = (inUserNamespace) => [
+export const unshareOptions = (inUserNamespace: boolean): string[] => [
   ...(inUserNamespace ? ['--user', '--map-root-user'] : []),
   ...['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'],
 ];
 
 /** Listens on the dashboard's usual port, or on any free port if a real router is using it. */
-async function listenForBrowsers() {
-  const listen = async (port) => {
+async function listenForBrowsers(): Promise<Server> {
+  const listen = async (port: number): Promise<Server> => {
     const server = createServer().listen(port, '127.0.0.1');
     await once(server, 'listening');
     return server;
@@ -33,7 +33,7 @@ async function listenForBrowsers() {
  * @param problems What this machine lacks, and how to get it. They are printed last, so that they
  *   stay on the screen.
  */
-export function runLoopbackDemo(root, problems) {
+export function runLoopbackDemo(root: string, problems: readonly string[]): number {
   const script = join(root, 'dist/scripts/demo-loopback.js');
   const { status } = spawnSync(process.execPath, [script], { stdio: 'inherit' });
   const summary = '\nThat was only a demo: no router or dashboard was started. What is missing:';
@@ -42,7 +42,10 @@ export function runLoopbackDemo(root, problems) {
 }
 
 /** Runs the demo and returns its exit code. */
-export async function runDemo(root, { inUserNamespace, keep }) {
+export async function runDemo(
+  root: string,
+  { inUserNamespace, keep }: { inUserNamespace: boolean; keep: boolean },
+): Promise<number> {
   // Open the listening socket here and pass it to the demo. A socket stays in the network namespace
   // in which it was created, so the user's browser can reach it.
   const server = keep ? await listenForBrowsers() : undefined;

@@ -1,13 +1,41 @@
 /**
  * Decides what `npm start` can do on this machine: launch a router, run one of the demos, or fail.
- * This is plain JavaScript because it runs before anything is installed or built.
  */
 
 import { spawnSync } from 'node:child_process';
 import { closeSync, existsSync, openSync, readFileSync } from 'node:fs';
-import { findProgram, installAdvice, packageManager } from './find-required-tools.mjs';
-import { formatStartCommand, isClone } from './own-commands.mjs';
-import { unshareOptions } from './run-demo.mjs';
+import { isClone } from '../cli/io/installation-origin.ts';
+import { errorCode } from '../lib/core/errors.ts';
+import { readTextOrNull } from '../lib/core/io/tolerant-read.ts';
+import {
+  findProgram,
+  type InstallTarget,
+  installAdvice,
+  packageManager,
+} from './find-required-tools.ts';
+import { formatStartCommand } from './own-commands.ts';
+import { unshareOptions } from './run-demo.ts';
+
+/** What `planStart` needs to know about a host. */
+export interface HostFacts extends InstallTarget {
+  readonly hasNetAdmin: boolean;
+  readonly hasSysAdmin: boolean;
+  /** Whether a router has been set up here before. */
+  readonly isConfigured: boolean;
+  /** The error code from opening /dev/net/tun. */
+  readonly tunError: string | null;
+  hasProgram(name: string): boolean;
+  namespaceError(inUserNamespace: boolean): string | null;
+  readSysctl(key: string): string | null;
+}
+
+export interface StartPlan {
+  readonly mode: 'router' | 'demo' | 'loopback-demo' | 'impossible';
+  /** Paragraphs for the user. */
+  readonly messages: readonly string[];
+  /** Whether the `demo` needs a user namespace. */
+  readonly inUserNamespace?: boolean;
+}
 
 /** Bit numbers in a capability set. Source: capabilities(7). */
 const CAP_NET_ADMIN = 12n;
@@ -36,13 +64,14 @@ const USER_NAMESPACE_SYSCTLS = [
  */
 const SUDO = 'sudo env "PATH=$PATH"';
 
-const quote = (arg) => (/^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`);
+const quote = (arg: string): string =>
+  /^[\w@%+=:,./-]+$/.test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`;
 
 /**
  * Returns the command that reruns `npm start` as root. Any password in the arguments is replaced by
  * a placeholder.
  */
-function asRoot(args) {
+function asRoot(args: readonly string[]): string {
   const shown = args.map((arg, i) =>
     /^--?password$/.test(args[i - 1] ?? '')
       ? 'PASSWORD'
@@ -51,21 +80,16 @@ function asRoot(args) {
   return `${SUDO} ${formatStartCommand(shown)}`;
 }
 
-function readSysctl(key) {
-  try {
-    return readFileSync(`/proc/sys/${key.replaceAll('.', '/')}`, 'utf8').trim();
-  } catch {
-    return null;
-  }
-}
+const readSysctl = (key: string): string | null =>
+  readTextOrNull(`/proc/sys/${key.replaceAll('.', '/')}`)?.trim() ?? null;
 
 /** Returns the error code from opening /dev/net/tun, or null if it can be opened. */
-function tunError() {
+function tunError(): string | null {
   try {
     closeSync(openSync('/dev/net/tun', 'r+'));
     return null;
   } catch (error) {
-    return error.code;
+    return errorCode(error);
   }
 }
 
@@ -73,21 +97,23 @@ function tunError() {
  * Tests whether the demo's namespaces and mounts can be created. Returns an error message, or null
  * on success.
  */
-function namespaceError(inUserNamespace) {
+function namespaceError(inUserNamespace: boolean): string | null {
   const mounts = 'mount -t tmpfs tmpfs /run && mount -t sysfs sysfs /sys';
   const argv = [...unshareOptions(inUserNamespace), 'sh', '-c', mounts];
-  const { status, stderr, error } = spawnSync(findProgram('unshare'), argv, { encoding: 'utf8' });
-  return status === 0 ? null : (error?.message ?? stderr.trim().split('\n')[0]);
+  const { status, stderr, error } = spawnSync(findProgram('unshare') ?? 'unshare', argv, {
+    encoding: 'utf8',
+  });
+  return status === 0 ? null : (error?.message ?? stderr.trim().split('\n')[0] ?? '');
 }
 
-/**
- * Collects the information about this host that `planStart` needs. Makes no changes to the host.
- */
-export function inspectHost() {
-  const [, capabilities] = /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8'));
-  const hasCapability = (bit) => ((BigInt(`0x${capabilities}`) >> bit) & 1n) === 1n;
+/** Collects the facts without changing the host. */
+export function inspectHost(): HostFacts {
+  const [, capabilities] =
+    /^CapEff:\s*(\w+)/m.exec(readFileSync('/proc/self/status', 'utf8')) ?? [];
+  const hasCapability = (bit: bigint): boolean =>
+    ((BigInt(`0x${capabilities}`) >> bit) & 1n) === 1n;
   return {
-    isRoot: process.getuid() === 0,
+    isRoot: process.getuid?.() === 0,
     hasNetAdmin: hasCapability(CAP_NET_ADMIN),
     hasSysAdmin: hasCapability(CAP_SYS_ADMIN),
     isConfigured: existsSync('/etc/weave'),
@@ -99,7 +125,7 @@ export function inspectHost() {
   };
 }
 
-function tunProblem({ tunError, isRoot }, args) {
+function tunProblem({ tunError, isRoot }: HostFacts, args: readonly string[]): string | null {
   if (tunError === null) return null;
   const sudo = isRoot ? '' : 'sudo ';
   if (tunError === 'EACCES' && !isRoot) {
@@ -121,8 +147,8 @@ function tunProblem({ tunError, isRoot }, args) {
  * a user namespace is needed. If the namespaces cannot be created at all, returns `{ problem }`
  * with a message for the user.
  */
-function planNamespaces(host) {
-  const missing = ['unshare', 'mount'].filter((name) => !host.hasProgram(name));
+function planNamespaces(host: HostFacts): { inUserNamespace?: boolean; problem?: string } {
+  const missing = (['unshare', 'mount'] as const).filter((name) => !host.hasProgram(name));
   if (missing.length > 0) return { problem: installAdvice(missing, host) };
   if (host.isRoot && host.hasNetAdmin && host.namespaceError(false) === null) {
     return { inUserNamespace: false };
@@ -146,7 +172,10 @@ function planNamespaces(host) {
  * Checks whether this process has the privileges to launch a router. Returns null if it does, or
  * otherwise a message that explains how to get them.
  */
-function privilegeProblem({ isRoot, hasNetAdmin }, args) {
+function privilegeProblem(
+  { isRoot, hasNetAdmin }: HostFacts,
+  args: readonly string[],
+): string | null {
   if (!isRoot) {
     // For `join`, suggest a command that reads the join token from a pipe.
     const pipe = args[0] === 'join' ? 'echo TOKEN | ' : '';
@@ -166,22 +195,20 @@ function privilegeProblem({ isRoot, hasNetAdmin }, args) {
  * Reports whether the user expects a real router, so that a demo and its exit code 0 would hide a
  * failure: there are arguments for the router, or root is starting a host that was set up before.
  */
-export const expectsRouter = (host, args) =>
+export const expectsRouter = (host: HostFacts, args: readonly string[]): boolean =>
   !args.includes('--demo') && (args.length > 0 || (host.isRoot && host.isConfigured));
 
 /**
- * Decides whether `npm start` launches a router or runs a demo. Returns `mode` (`router`, `demo`,
- * `loopback-demo` or `impossible`), `messages` for the user, and `inUserNamespace` for `demo`.
- * @param host The result of `inspectHost`.
+ * Decides whether `npm start` launches a router or runs a demo.
  * @param args The arguments of `npm start`.
  */
-export function planStart(host, args) {
+export function planStart(host: HostFacts, args: readonly string[]): StartPlan {
   const asksDemo = args.includes('--demo');
-  const demoArgs = args.filter((arg) => arg === '--demo' || arg === '--keep');
+  const demoArgs: string[] = args.filter((arg) => arg === '--demo' || arg === '--keep');
   const routerArgs = args.filter((arg) => !demoArgs.includes(arg));
-  const impossible = (...problems) => ({
+  const impossible = (...problems: (string | null)[]): StartPlan => ({
     mode: 'impossible',
-    messages: [...problems.filter(Boolean), 'Nothing was started or changed.'],
+    messages: [...problems.filter((it) => it !== null), 'Nothing was started or changed.'],
   });
   if (demoArgs.length > 0 && (!asksDemo || routerArgs.length > 0)) {
     return impossible(`Demo usage: ${formatStartCommand(['--demo', '[--keep]'])}`);
@@ -189,18 +216,25 @@ export function planStart(host, args) {
   const privilege = asksDemo ? null : privilegeProblem(host, args);
   const tun = tunProblem(host, args);
   if (!asksDemo && privilege === null && tun === null) {
-    const limit = `This process lacks CAP_SYS_ADMIN. The router will run, but 'ip netns add' and '${isClone ? './' : ''}weave attach' will fail.\n${CONTAINER_ADVICE}`;
+    const limit = `This process lacks CAP_SYS_ADMIN. The router will run, but 'ip netns add' and '${isClone() ? './' : ''}weave attach' will fail.\n${CONTAINER_ADVICE}`;
     return { mode: 'router', messages: host.hasSysAdmin ? [] : [limit] };
   }
-  if (expectsRouter(host, args)) return impossible(privilege, host.isRoot && tun);
-  const { problem, inUserNamespace } = planNamespaces(host);
+  if (expectsRouter(host, args)) return impossible(privilege, host.isRoot ? tun : null);
+  const { problem, inUserNamespace = false } = planNamespaces(host);
   if (tun !== null || problem !== undefined) {
     // One line of container options fixes both the capabilities and the device.
     const device = privilege?.endsWith(CONTAINER_ADVICE)
       ? tun?.replace(`\n${CONTAINER_ADVICE}`, '')
       : tun;
-    return { mode: 'loopback-demo', messages: [privilege, device, problem].filter(Boolean) };
+    return {
+      mode: 'loopback-demo',
+      messages: [privilege, device, problem].filter((it) => typeof it === 'string'),
+    };
   }
-  const instead = `Running the two-host demo instead, in a user namespace. It changes nothing outside ${isClone ? 'this directory' : '~/.cache/weave-net'}.`;
-  return { mode: 'demo', inUserNamespace, messages: asksDemo ? [] : [privilege, instead] };
+  const instead = `Running the two-host demo instead, in a user namespace. It changes nothing outside ${isClone() ? 'this directory' : '~/.cache/weave-net'}.`;
+  return {
+    mode: 'demo',
+    inUserNamespace,
+    messages: privilege === null ? [] : [privilege, instead],
+  };
 }

@@ -1,26 +1,27 @@
 /** The first steps of `npm start`, which the npm package's `weave launch` and `weave join` share. */
-import { installTools, NODE_LIBRARIES, RUN_TOOLS } from './debian-packages.mjs';
-import { checkRouterTools, provideDemoTools } from './find-required-tools.mjs';
-import { expectsRouter, inspectHost, planStart } from './plan-npm-start.mjs';
-import { runDemo, runLoopbackDemo } from './run-demo.mjs';
-
-export function fail(text) {
-  console.error(text);
-  process.exit(1);
-}
+import { installTools, NODE_LIBRARIES } from './apt.mjs';
+import { RUN_TOOLS } from './debian-packages.ts';
+import { checkRouterTools, provideDemoTools } from './find-required-tools.ts';
+import { expectsRouter, inspectHost, planStart } from './plan-npm-start.ts';
+import { runDemo, runLoopbackDemo } from './run-demo.ts';
+import { fail } from './supported-node.mjs';
 
 /**
  * Installs the tools that a router needs, and returns if one can start. Otherwise it runs a demo or
  * says what is missing, and exits.
- * @param build Builds the programs, unless they are prebuilt.
+ * @param build Builds the programs, unless the caller already has.
  */
-export async function prepareStart(root, args, build = async () => {}) {
-  const fallBackToLoopbackDemo = async (problems) => {
+export async function prepareStart(
+  root: string,
+  args: readonly string[],
+  build = async (): Promise<void> => {},
+): Promise<void> {
+  const fallBackToLoopbackDemo = async (problems: readonly string[]): Promise<never> => {
     await build();
     process.exit(runLoopbackDemo(root, problems));
   };
   const host = inspectHost();
-  const { mode, messages, inUserNamespace } = planStart(host, args);
+  const { mode, messages, inUserNamespace = false } = planStart(host, args);
   if (mode === 'impossible') fail(messages.join('\n\n'));
   if (mode === 'loopback-demo') await fallBackToLoopbackDemo(messages);
   for (const message of messages) console.error(`${message}\n`);

@@ -1,15 +1,7 @@
-/**
- * Lists the system tools that the project needs and the Debian packages that provide them. Installs
- * missing tools, or tells the user what to install.
- */
-import { spawnSync } from 'node:child_process';
-import { existsSync } from 'node:fs';
-import { join } from 'node:path';
+/** Lists the system tools that the project needs, and the Debian packages that provide them. */
 import { createInterface } from 'node:readline';
+import { isInstalled, missingPackages, type Tools } from './apt.mjs';
 
-const TRIPLET = process.arch === 'x64' ? 'x86_64-linux-gnu' : 'aarch64-linux-gnu';
-/** The official Node.js binary needs this library, which a minimal Debian lacks. */
-export const NODE_LIBRARIES = { [`/usr/lib/${TRIPLET}/libatomic.so.1`]: 'libatomic1' };
 /**
  * Tools needed to run a router, mapped to their Debian packages. `ping` is included because
  * `npm start` and the tour suggest it.
@@ -43,7 +35,6 @@ export const LAB_TOOLS = {
   dig: 'bind9-dnsutils',
   ...CHAOS_TOOLS,
   ...UML_TOOLS,
-  conntrack: 'conntrack',
 };
 /** Tools for compiling AEGIS-256, and for stripping packaged binaries. */
 export const PACKAGE_TOOLS = {
@@ -53,7 +44,7 @@ export const PACKAGE_TOOLS = {
   strip: 'binutils',
 };
 /** The cross-compiler for building packages for the other supported architecture. */
-export const CROSS_TOOLS =
+export const CROSS_TOOLS: Tools =
   process.arch === 'x64'
     ? {
         'aarch64-linux-gnu-gcc': 'gcc-aarch64-linux-gnu',
@@ -81,34 +72,12 @@ export const BENCH_TOOLS = {
   tc: 'iproute2',
 };
 
-/** How long to wait for the dpkg lock, in seconds. */
-const LOCK_TIMEOUT_SECONDS = 600;
-
-function isInstalled(program) {
-  if (program.startsWith('/')) return existsSync(program);
-  const directories = `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':');
-  return directories.some((directory) => directory !== '' && existsSync(join(directory, program)));
-}
-
-/** Returns the packages in `names` that are available in this Debian release. */
-function availablePackages(names) {
-  const options = { encoding: 'utf8', stdio: ['ignore', 'pipe', 'ignore'] };
-  const { stdout } = spawnSync('apt-cache', ['show', '--no-all-versions', ...names], options);
-  return names.filter((name) => stdout.split('\n').includes(`Package: ${name}`));
-}
-
-/** Returns the Debian packages that provide the missing programs in `tools`. */
-function missingPackages(tools) {
-  const missing = Object.keys(tools).filter((tool) => !isInstalled(tool));
-  return [...new Set(missing.map((tool) => tools[tool]))];
-}
-
 /**
  * Lists the packages that `installTools` would install, and asks the user for confirmation. Returns
  * true without asking if nothing would be installed. Returns false if stdin is not a terminal.
  * Exits if the user presses Ctrl+D.
  */
-export async function confirmInstall(tools) {
+export async function confirmInstall(tools: Tools): Promise<boolean> {
   const wanted = missingPackages(tools);
   if (wanted.length === 0 || !isInstalled('apt-get') || process.getuid?.() !== 0) return true;
   console.error(`These tests need Debian packages that may be large: ${wanted.join(' ')}`);
@@ -119,7 +88,7 @@ export async function confirmInstall(tools) {
     return false;
   }
   const lines = createInterface({ input: process.stdin, output: process.stderr, terminal: false });
-  const answer = await new Promise((resolve) => {
+  const answer = await new Promise<string | undefined>((resolve) => {
     lines.once('close', resolve).question('Install them? [y/N] ', resolve);
   });
   lines.close();
@@ -128,38 +97,4 @@ export async function confirmInstall(tools) {
     process.exit(1);
   }
   return /^y(es)?$/i.test(answer.trim());
-}
-
-/**
- * Installs missing tools with apt-get, or tells the user what to install.
- * @param tools The required programs, mapped to their Debian packages.
- */
-export function installTools(tools) {
-  const wanted = missingPackages(tools);
-  if (wanted.length === 0) return;
-  const list = wanted.join(' ');
-  if (!isInstalled('apt-get')) {
-    console.error(`Missing packages: ${list}. Install them with this system's package manager.`);
-    return;
-  }
-  if (process.getuid?.() !== 0) {
-    console.error(
-      `Missing packages: ${list}. Run this command as root, or install them with: apt-get install ${list}`,
-    );
-    return;
-  }
-  console.error(`Installing ${list} …`);
-  const env = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' };
-  const quiet = { env, stdio: ['ignore', 'ignore', 'inherit'] };
-  spawnSync('apt-get', ['update', '-qq'], quiet);
-  const options = [
-    '-y',
-    '-qq',
-    '--no-install-recommends',
-    '-o',
-    `DPkg::Lock::Timeout=${LOCK_TIMEOUT_SECONDS}`,
-  ];
-  spawnSync('apt-get', ['install', ...options, ...availablePackages(wanted)], quiet);
-  const rest = missingPackages(tools);
-  if (rest.length > 0) console.error(`Continuing without ${rest.join(', ')}.`);
 }

@@ -12,8 +12,11 @@ const HASH_CHARS = 7;
 /** A version that dpkg and rpm accept, and that fits into the record that peers exchange. */
 const VALID_VERSION = /^(?=.{1,40}$)\d+\.\d+\.\d+([-+][0-9A-Za-z.+-]+)?$/;
 
+const readManifestVersion = (root: string): string =>
+  JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')).version;
+
 /** Runs git and returns its output, or null if it fails or `root` is not a clone. */
-function git(root, ...args) {
+function git(root: string, ...args: string[]): string | null {
   // Without this check, git would describe a repository in a parent directory.
   if (!existsSync(join(root, '.git'))) return null;
   // `npm start` runs as root, often in a clone that belongs to a user. Leave the index untouched.
@@ -26,7 +29,7 @@ function git(root, ...args) {
 }
 
 /** Lists the tracked files and the new source files that differ from the commit. */
-function listChangedFiles(root, sources) {
+function listChangedFiles(root: string, sources: readonly string[]): readonly string[] {
   const status = git(root, 'status', '--porcelain', '-z', '--no-renames', '--untracked-files=all');
   if (status === null) return sources;
   return status
@@ -36,12 +39,12 @@ function listChangedFiles(root, sources) {
 }
 
 /** Returns when a file was last changed or deleted, in Unix seconds. */
-function readChangeSeconds(path) {
+function readChangeSeconds(path: string): number {
   const stats = lstatSync(path, { throwIfNoEntry: false });
   return stats === undefined ? readChangeSeconds(dirname(path)) : Math.floor(stats.mtimeMs / 1000);
 }
 
-function hashFiles(root, commit, files) {
+function hashFiles(root: string, commit: string, files: readonly string[]): string {
   const hash = createHash('sha256').update(commit);
   for (const file of files.toSorted()) {
     const path = join(root, file);
@@ -56,9 +59,9 @@ function hashFiles(root, commit, files) {
  * the same X.Y.Z and before the next. A suffix cannot do the latter for a release candidate,
  * because semver sorts 3.0.0-rc.1-dev after 3.0.0-rc.1, and even after 3.0.0-rc.2.
  */
-function derivePrefix(root, version) {
+function derivePrefix(root: string, version: string): string {
   const [final] = version.split('-');
-  const listTags = (pattern) =>
+  const listTags = (pattern: string): string =>
     git(root, 'tag', '--list', '--merged=HEAD', '--sort=-version:refname', pattern) ?? '';
   if (listTags(`v${final}`) !== '') return `${final}+`;
   const [, candidate] = /^v(.*-rc\.\d+)$/m.exec(listTags(`v${final}-rc.*`)) ?? [];
@@ -71,10 +74,10 @@ function derivePrefix(root, version) {
  * @param given The value of WEAVE_BUILD_VERSION, which overrides the result unless it is empty.
  * @throws {Error} If `given` is not a valid version.
  */
-export function deriveBuildVersion(root, sources, given = '') {
+export function deriveBuildVersion(root: string, sources: readonly string[], given = ''): string {
   if (VALID_VERSION.test(given)) return given;
   if (given !== '') throw new Error(`WEAVE_BUILD_VERSION: expected a version like 3.0.0: ${given}`);
-  const { version } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+  const version = readManifestVersion(root);
   const head = git(root, 'log', '-1', '--no-show-signature', '--format=%H %ct');
   const [commit = '', commitSeconds = 0] = head?.trim().split(' ') ?? [];
   const changed = head === null ? sources : listChangedFiles(root, sources);
@@ -88,3 +91,7 @@ export function deriveBuildVersion(root, sources, given = '') {
   const id = changed.length === 0 ? `g${commit}` : `m${hashFiles(root, commit, changed)}`;
   return `${derivePrefix(root, version)}dev.${time}.${id.slice(0, 1 + HASH_CHARS)}`;
 }
+
+/** Returns the version of an installed npm package, whose files have neither history nor times. */
+export const derivePackageVersion = (root: string, sources: readonly string[]): string =>
+  `${readManifestVersion(root)}+m${hashFiles(root, '', sources).slice(0, HASH_CHARS)}`;

@@ -24,7 +24,7 @@ createInterface(demo.stdout).on('line', (line) => {
 const [code] = await once(demo, 'close');
 if (code !== 0) throw new Error(`the demo exited with ${code}`);
 
-const escapeXml = (text) => text.replaceAll('&', '&amp;').replaceAll('<', '&lt;');
+const escapeXml = (text: string): string => text.replaceAll('&', '&amp;').replaceAll('<', '&lt;');
 const texts = rows.map(({ text, atMs }, index) => {
   const fill = /^(\$|host\d#) /.test(text) ? '#7ee787' : '#e6edf3';
   const position = `x="${2 * CELL.width}" y="${(index + 1.5) * CELL.height}"`;

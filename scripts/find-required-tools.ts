@@ -8,51 +8,65 @@ import { spawnSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, realpathSync, rmSync, writeFileSync } from 'node:fs';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
-import { isClone } from './own-commands.mjs';
+import { isClone } from '../cli/io/installation-origin.ts';
+
+/** What decides how missing programs can be installed on a host. */
+export interface InstallTarget {
+  readonly packageManager: PackageManager | null;
+  readonly isRoot: boolean;
+}
 
 /**
  * Returns the directories to search for programs. The sbin directories are added, because they
  * contain `ip` and `nft` but are often missing from an unprivileged user's PATH.
  */
-const searchPath = () => `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':').filter(Boolean);
+const searchPath = (): string[] =>
+  `${process.env.PATH ?? ''}:/usr/sbin:/sbin`.split(':').filter(Boolean);
 
 /** The install command of each package manager, keyed by the package manager's executable. */
 const INSTALL_COMMANDS = {
-  'apt-get': (sudo) => `${sudo}apt-get update && ${sudo}apt-get install`,
-  dnf: (sudo) => `${sudo}dnf install`,
-  pacman: (sudo) => `${sudo}pacman -S`,
-  zypper: (sudo) => `${sudo}zypper install`,
-  apk: (sudo) => `${sudo}apk add`,
+  'apt-get': (sudo: string): string => `${sudo}apt-get update && ${sudo}apt-get install`,
+  dnf: (sudo: string): string => `${sudo}dnf install`,
+  pacman: (sudo: string): string => `${sudo}pacman -S`,
+  zypper: (sudo: string): string => `${sudo}zypper install`,
+  apk: (sudo: string): string => `${sudo}apk add`,
 };
+
+type PackageManager = keyof typeof INSTALL_COMMANDS;
+type Program = 'nft' | 'ip' | 'unshare' | 'mount';
 
 /**
  * The package that provides each program. `usual` is the default, and the other keys override it
  * for specific package managers.
  */
-const PACKAGES = {
+const PACKAGES: Record<Program, { usual: string } & Partial<Record<PackageManager, string>>> = {
   nft: { usual: 'nftables' },
   ip: { usual: 'iproute2', dnf: 'iproute' },
   unshare: { usual: 'util-linux', apk: 'util-linux-misc' },
   mount: { usual: 'util-linux', 'apt-get': 'mount', apk: 'mount' },
 };
 
-const listPackages = (programs, manager) => [
-  ...new Set(programs.map((name) => PACKAGES[name][manager] ?? PACKAGES[name].usual)),
+const listPackages = (programs: readonly Program[], manager: PackageManager | null): string[] => [
+  ...new Set(programs.map((name) => PACKAGES[name][manager ?? 'usual'] ?? PACKAGES[name].usual)),
 ];
 
 /** Returns the path of a program, or null if it is not installed. */
-export function findProgram(name) {
+export function findProgram(name: string): string | null {
   const paths = searchPath().map((directory) => join(directory, name));
   return paths.find((path) => existsSync(path)) ?? null;
 }
 
 /** Returns the name of this distribution's package manager, or null if it is unknown. */
-export function packageManager() {
-  return Object.keys(INSTALL_COMMANDS).find((name) => findProgram(name) !== null) ?? null;
+export function packageManager(): PackageManager | null {
+  const names = Object.keys(INSTALL_COMMANDS) as PackageManager[];
+  return names.find((name) => findProgram(name) !== null) ?? null;
 }
 
 /** Returns a message that lists the missing programs and the command that installs them. */
-export function installAdvice(programs, { packageManager: manager, isRoot }) {
+export function installAdvice(
+  programs: readonly Program[],
+  { packageManager: manager, isRoot }: InstallTarget,
+): string {
   const packages = listPackages(programs, manager).join(' ');
   const missing = `Required programs are missing: ${programs.join(', ')}.`;
   if (manager === null) {
@@ -65,15 +79,15 @@ export function installAdvice(programs, { packageManager: manager, isRoot }) {
 /**
  * Returns installation advice if a program that the router requires is missing, or null otherwise.
  */
-export function checkRouterTools(host) {
-  return host.hasProgram('nft') ? null : installAdvice(['nft'], host);
+export function checkRouterTools(host: InstallTarget): string | null {
+  return findProgram('nft') === null ? installAdvice(['nft'], host) : null;
 }
 
 /**
  * Downloads Debian packages and their missing dependencies, and returns the file paths. A private
  * apt state directory is used, so root is not required. apt verifies signatures as usual.
  */
-function downloadPackages(packages, directory) {
+function downloadPackages(packages: readonly string[], directory: string): string[] {
   const archives = join(directory, 'archives');
   for (const name of ['lists', 'archives']) {
     mkdirSync(join(directory, name, 'partial'), { recursive: true });
@@ -90,10 +104,10 @@ function downloadPackages(packages, directory) {
     // By default, apt downloads as the unprivileged user `_apt`, which cannot write to this
     // directory. When running as root, tell apt to stay root. In a container, root may also lack
     // the capabilities to switch users.
-    ...(process.getuid() === 0 ? ['APT::Sandbox::User "root";'] : []),
+    ...(process.getuid?.() === 0 ? ['APT::Sandbox::User "root";'] : []),
   ];
   writeFileSync(config, `${settings.join('\n')}\n`);
-  const apt = (...args) =>
+  const apt = (...args: string[]) =>
     spawnSync('apt-get', ['-c', config, '-qq', ...args], {
       stdio: ['ignore', 'ignore', 'inherit'],
     });
@@ -108,10 +122,12 @@ function downloadPackages(packages, directory) {
  * Unpacks the programs' Debian packages into `directory`, and writes a wrapper script for each
  * program to its `bin` subdirectory.
  */
-function unpackPrograms(programs, directory) {
+function unpackPrograms(programs: readonly Program[], directory: string): void {
   const packages = listPackages(programs, 'apt-get');
   console.error(`Unpacking ${packages.join(' and ')} into ${directory}, without installing …`);
-  const [downloads, tree, bin] = ['apt', 'tree', 'bin'].map((name) => join(directory, name));
+  const downloads = join(directory, 'apt');
+  const tree = join(directory, 'tree');
+  const bin = join(directory, 'bin');
   for (const file of downloadPackages(packages, downloads)) {
     spawnSync('dpkg-deb', ['--extract', file, tree], { stdio: ['ignore', 'ignore', 'inherit'] });
   }
@@ -139,14 +155,18 @@ function unpackPrograms(programs, directory) {
  * Returns null on success. If either program is still missing, returns a message that explains how
  * to install it.
  */
-export function provideDemoTools(root, host) {
+export function provideDemoTools(root: string, host: InstallTarget): string | null {
   // A global npm package may belong to root.
-  const directory = join(isClone ? `${root}/.tmp` : `${homedir()}/.cache/weave-net`, 'demo-tools');
+  const directory = join(
+    isClone() ? `${root}/.tmp` : `${homedir()}/.cache/weave-net`,
+    'demo-tools',
+  );
   // Resolve symlinks in PATH. The demo mounts over /run, which is where NixOS keeps the symlinks to
   // its programs.
   const system = searchPath().flatMap((path) => (existsSync(path) ? realpathSync(path) : []));
   process.env.PATH = [...system, join(directory, 'bin')].join(':');
-  const missing = () => ['ip', 'nft'].filter((name) => findProgram(name) === null);
+  const missing = (): Program[] =>
+    (['ip', 'nft'] as const).filter((name) => findProgram(name) === null);
   if (missing().length > 0 && host.packageManager === 'apt-get') {
     unpackPrograms(missing(), directory);
     if (missing().length > 0) rmSync(directory, { recursive: true });

@@ -2,10 +2,10 @@
  * Installs missing npm packages and reports progress. It fails early if the registry is
  * unreachable, whereas npm would retry for many minutes.
  */
-import { spawn } from 'node:child_process';
-import { existsSync, mkdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { createInterface } from 'node:readline';
+import { spawnNpm } from './fetch-node.mjs';
 
 /**
  * How long to wait for npm's first HTTP response before checking whether the registry is reachable.
@@ -15,46 +15,18 @@ const SILENCE_MS = 8_000;
 const ANSWER_MS = 15_000;
 const PROGRESS_MS = 5_000;
 
-/**
- * Installs the packages' version of Node inside this project, and returns the path of its binary.
- * Returns null if the npm registry is unreachable, or its package does not have the pinned hash.
- */
-export async function installNode(root) {
-  const name = `node-linux-${process.arch}`;
-  // Install Node in a directory whose name starts with a dot. A later `npm install` would delete
-  // any other unknown directory from node_modules.
-  const directory = join(root, 'node_modules/.node');
-  const node = join(directory, 'node_modules', name, 'bin/node');
-  if (!existsSync(node)) {
-    mkdirSync(directory, { recursive: true });
-    const pins = readFileSync(join(root, 'deploy/package/node-runtime.json'), 'utf8');
-    const { version, integrity } = JSON.parse(pins);
-    // `npm ci` checks the hash in a lock file.
-    const project = { dependencies: { [name]: version } };
-    const locked = { version, integrity: integrity[process.arch] };
-    const lock = {
-      lockfileVersion: 3,
-      packages: { '': project, [`node_modules/${name}`]: locked },
-    };
-    writeFileSync(join(directory, 'package.json'), JSON.stringify(project));
-    writeFileSync(join(directory, 'package-lock.json'), JSON.stringify(lock));
-    const quiet = ['--no-audit', '--no-fund', '--fetch-retries=1', '--loglevel=error'];
-    const child = npm(root, ['ci', '--prefix', directory, '--ignore-scripts', ...quiet]);
-    child.stderr.pipe(process.stderr);
-    await new Promise((resolve) => child.once('error', resolve).once('close', resolve));
-    if (!existsSync(node)) return null;
-  }
-  // Link the downloaded Node into node_modules/.bin. npm and npx put that directory first on PATH,
-  // so their scripts will use this Node.
-  const link = join(root, 'node_modules/.bin/node');
-  mkdirSync(dirname(link), { recursive: true });
-  rmSync(link, { force: true });
-  symlinkSync(node, link);
-  return link;
+/** An entry of a lock file. */
+interface LockedPackage {
+  readonly version?: string;
+  readonly optional?: boolean;
+  readonly dev?: boolean;
+  readonly devOptional?: boolean;
 }
 
+export type PackageScope = 'runtime' | 'development';
+
 /** Returns whether the `wanted` entries of the lock file are installed. */
-function packagesAreCurrent(root, wanted) {
+function packagesAreCurrent(root: string, wanted: readonly [string, LockedPackage][]): boolean {
   const installedPath = join(root, 'node_modules/.package-lock.json');
   if (!existsSync(installedPath)) return false;
   const installed = readPackages(installedPath);
@@ -63,29 +35,16 @@ function packagesAreCurrent(root, wanted) {
   );
 }
 
-function readPackages(path) {
+function readPackages(path: string): Record<string, LockedPackage> {
   return JSON.parse(readFileSync(path, 'utf8')).packages ?? {};
-}
-
-function npm(root, args) {
-  // Remove node_modules/.bin from PATH, so that npm runs with the system's Node rather than a
-  // downloaded one. Debian's npm cannot find its own modules under any other Node.
-  const directories = (process.env.PATH ?? '').split(':');
-  const path = directories
-    .filter((directory) => directory !== join(root, 'node_modules/.bin'))
-    .join(':');
-  // `npm install --global` and `npm pack --dry-run` pass their options on to the `prepare` script.
-  const local = { npm_config_global: 'false', npm_config_location: 'user', npm_config_dry_run: '' };
-  const env = { ...process.env, ...local, PATH: path };
-  return spawn('npm', args, { cwd: root, env, stdio: ['ignore', 'ignore', 'pipe'] });
 }
 
 /**
  * Returns whether the registry responds, even with an HTTP error. It uses `npm ping` so that npm's
  * proxy and certificate settings apply.
  */
-function registryAnswers(root, answerMs) {
-  const child = npm(root, ['ping', '--fetch-retries=0', `--fetch-timeout=${answerMs}`]);
+function registryAnswers(root: string, answerMs: number): Promise<boolean> {
+  const child = spawnNpm(root, ['ping', '--fetch-retries=0', `--fetch-timeout=${answerMs}`]);
   let text = '';
   child.stderr.setEncoding('utf8').on('data', (chunk) => {
     text += chunk;
@@ -102,11 +61,11 @@ function registryAnswers(root, answerMs) {
  * @param scope `runtime` omits the compiler, the linters and the test libraries.
  */
 export async function installPackages(
-  root,
-  scope = 'development',
+  root: string,
+  scope: PackageScope = 'development',
   silenceMs = SILENCE_MS,
   answerMs = ANSWER_MS,
-) {
+): Promise<string | null> {
   const withDev = scope === 'development';
   // Optional packages are ignored, because most are for other platforms.
   const wanted = Object.entries(readPackages(join(root, 'package-lock.json'))).filter(
@@ -120,8 +79,8 @@ export async function installPackages(
   // leaves the lock file unchanged.
   const quiet = ['--no-save', '--no-audit', '--no-fund', '--prefer-offline', '--loglevel=http'];
   // Include dev dependencies explicitly, because NODE_ENV=production would omit the compiler.
-  const child = npm(root, ['install', withDev ? '--include=dev' : '--omit=dev', ...quiet]);
-  const messages = [];
+  const child = spawnNpm(root, ['install', withDev ? '--include=dev' : '--omit=dev', ...quiet]);
+  const messages: string[] = [];
   let responses = 0;
   createInterface({ input: child.stderr }).on('line', (line) => {
     if (!line.startsWith('npm http ')) messages.push(line);
@@ -136,7 +95,7 @@ export async function installPackages(
     unreachable = true;
     child.kill('SIGKILL');
   }, silenceMs);
-  const code = await new Promise((resolve) => {
+  const code = await new Promise<number | null>((resolve) => {
     child.once('error', (error) => {
       messages.push(error.message);
       resolve(1);

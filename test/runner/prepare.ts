@@ -1,0 +1,48 @@
+/** Prepares the machine and the clone for a run: linters, Debian packages and bundles. */
+import { spawnSync } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { installTools } from '../../scripts/apt.mjs';
+import { CROSS_TOOLS, confirmInstall, PACKAGE_TOOLS } from '../../scripts/debian-packages.ts';
+import { buildAegis } from '../../scripts/run-build.ts';
+import { fail } from '../../scripts/supported-node.mjs';
+import { provideBundles } from '../support/bundles.ts';
+import { projectRoot } from '../support/vectors.ts';
+import { declaredTools, needsBundles } from './plan.ts';
+import type { RunOptions } from './run-options.ts';
+import { NETWORK_TOOLS, requiredPackages } from './tools.ts';
+
+/** Checks the types and runs the linters. It exits if one fails. */
+export function lint(): void {
+  const options = { cwd: projectRoot, stdio: 'inherit' } as const;
+  if (spawnSync(process.execPath, ['--run', 'lint'], options).status !== 0)
+    fail('No tests were run, because a linter failed; see the errors above.');
+}
+
+/** Reports whether systemd would start a service when its package is installed. */
+function startsNewServices(): boolean {
+  if (!existsSync('/run/systemd/system')) return false;
+  // See invoke-rc.d(8). The status 101 means that the action is forbidden.
+  return spawnSync('/usr/sbin/policy-rc.d', ['firewalld', 'start']).status !== 101;
+}
+
+/** Installs and builds what the files need. Large tools need the user's consent. */
+export async function provideTools(files: readonly string[], options: RunOptions): Promise<void> {
+  const names = declaredTools(files);
+  const needsAegis = names.includes('aegis');
+  const small = { ...NETWORK_TOOLS, ...requiredPackages(names, 'small') };
+  const large = {
+    ...requiredPackages(names, 'large'),
+    ...(needsAegis && PACKAGE_TOOLS),
+    ...(names.includes('cross-compiler') && CROSS_TOOLS),
+    // Some tools come in packages that also contain a system service. Install those only if nothing
+    // will start the services, because some of them change the firewall.
+    ...(!startsNewServices() && requiredPackages(names, 'service')),
+  };
+  const hasConsent = options.yes || !['', '0', 'false'].includes(process.env['CI'] ?? '');
+  const withLarge = options.allTools && (hasConsent || (await confirmInstall(large)));
+  if (options.allTools && !withLarge)
+    console.error('Tests that need these packages will be skipped.');
+  installTools(withLarge ? { ...small, ...large } : small);
+  if (needsBundles(files)) provideBundles();
+  if (withLarge && needsAegis) buildAegis();
+}
