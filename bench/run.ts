@@ -1,13 +1,13 @@
 #!/usr/bin/env node
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { errorText } from '../lib/core/errors.ts';
 /**
  * Implements `npm run bench`, which compares Weave Net with other overlays on one machine. The
  * benchmark measures each overlay in turn and then repeats, so that changes in background load
  * affect all overlays equally. See README.md.
  */
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { errorText } from '../lib/core/errors.ts';
 import { projectRoot } from '../test/support/vectors.ts';
 import { benchmarkAgainst } from './against.ts';
 import {

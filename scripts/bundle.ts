@@ -239,9 +239,8 @@ if (process.env['NODE_V8_COVERAGE'] !== undefined) {
     ['router/main', 'router/main'],
     ['router/clean-up-main', 'router/clean-up-main'],
     ['cli/weave', 'cli/main'],
-  ])
-    writeFileSync(
-      join(dist, `${program}.js`),
-      `#!/usr/bin/env node\nimport '../../${source}.ts';\n`,
-    );
+  ]) {
+    const path = JSON.stringify(join(root, `${source}.ts`));
+    writeFileSync(join(dist, `${program}.js`), `#!/usr/bin/env node\nimport ${path};\n`);
+  }
 }

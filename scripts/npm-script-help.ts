@@ -1,8 +1,8 @@
 /** The help texts of the npm scripts that print them without installing or building anything. */
 
 const START_HELP = `npm start [-- OPTION...]
-  As root: installs what is missing, builds, launches an encrypted router on this host, and prints its
-  address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
+  As root: installs what is missing, builds, launches an encrypted router on this host, and prints
+  its address, the join command and the dashboard URL. OPTION is any option of \`weave launch\`.
   With systemd, it installs or upgrades weave.service and the \`weave\` command.
   Without root, or if a router cannot run here: runs the demo.
 echo TOKEN | npm start -- join PEER [OPTION...]
@@ -25,15 +25,15 @@ const STOP_HELP = `npm stop [-- --purge [--yes]]
   On the only admin of other hosts, it asks first. --yes answers that question.`;
 
 const TEST_HELP = `npm test [-- OPTION...]
-  Builds, installs a few small tools, and runs the short suite, which takes a few minutes.
+  Installs a few small tools, builds, and runs the short suite, which takes a few minutes.
   Without root it uses a user namespace. Tests that cannot run here are skipped with the reason.
 npm test -- [GROUP...] [--only TEXT] [OPTION...]
   Runs the files that \`npm run verify\` has in these groups, or any file whose path contains TEXT.
   GROUP is structure, unit, sim, e2e, interop, cluster, boot, arm64, chaos or fuzz.
   It lists the large packages that they need, and asks before installing them.
-npm run verify [-- GROUP... | --only TEXT]
+npm run verify [-- GROUP... | --only TEXT] [--minutes N]
   Runs the release check, which takes over two hours, and writes a report in .tmp/verify/.
-  After an interruption, it continues with the files that have no result for this commit.
+  It runs only the files that have no valid result. After N minutes, it starts no more of them.
 npm run explore [-- GROUP... | --only TEXT] [--minutes 60]
   Looks for new bugs with new seeds, other Docker engines and the remaining files, in rotation.
 

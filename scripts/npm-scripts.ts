@@ -52,7 +52,7 @@ function runProgram(script: string, args: readonly string[], node = process.exec
  * and .rpm packages contain.
  */
 async function runOnShippedNode(script: string, args: readonly string[]): Promise<never> {
-  const { fetchShippedNode } = await import('../bench/shipped-router.ts');
+  const { fetchShippedNode } = await import('../deploy/package/fetch-npm-package.ts');
   let node: string;
   try {
     node = fetchShippedNode();

@@ -35,7 +35,8 @@ writeFileSync(
   'docs/demo.svg',
   `<svg xmlns="http://www.w3.org/2000/svg" ${size}>
 <title>A recording of npm start -- --demo</title>
-<style>text { font: 14px monospace; white-space: pre } @keyframes hide { from, to { opacity: 0 } }</style>
+<style>text { font: 14px monospace; white-space: pre }
+@keyframes hide { from, to { opacity: 0 } }</style>
 <rect ${size} rx="6" fill="#0d1117"/>
 ${texts.join('\n')}
 </svg>

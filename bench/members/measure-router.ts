@@ -13,7 +13,7 @@ import { PASSWORD } from '../../test/support/e2e.ts';
 import { type Host, ownRouter, type RouterKind } from '../../test/support/lab/host.ts';
 import { Lab } from '../../test/support/lab/lab.ts';
 import { switchedHosts } from '../../test/support/lab/topologies.ts';
-import { fetchShippedNode } from '../shipped-router.ts';
+import { fetchShippedNode } from '../../deploy/package/fetch-npm-package.ts';
 import { summariseProfile } from './profile-summary.ts';
 import { ALLOCATION_CIDR, MEMBER_UNDERLAY, REMOVED_MEMBER } from './simulated-member.ts';
 import { listDifferences } from './verify.ts';

@@ -46,7 +46,7 @@ const FILES_PER_PROCESS = 25;
 /** Matches the files that test settings of a whole process, such as V8's flags and its priority. */
 const CHANGES_PROCESS = /^unit\/(lib\/sys|router\/process)\//;
 
-/** Matches the files that may read a page. An edit to it would repeat all files of their process. */
+/** Matches the files that may read a page, whose edit would repeat every file of their process. */
 const NAMES_PAGE = /\.md['`]/;
 
 /**

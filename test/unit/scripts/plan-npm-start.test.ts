@@ -125,7 +125,7 @@ test("the advice for installing missing tools names the distribution's package m
     ['zypper', 'sudo zypper install iproute2 nftables'],
     ['apk', 'sudo apk add iproute2 nftables'],
     [null, 'package manager: iproute2 nftables'],
-  ];
+  ] as const;
   for (const [packageManager, ending] of endings) {
     const advice = installAdvice(['ip', 'nft'], { packageManager, isRoot: false });
     assert.ok(advice.endsWith(ending), advice);
