@@ -12,14 +12,7 @@
  * names are accepted unsigned (legacy/nameserver-gossip-channel.ts).
  */
 
-import {
-  ByteReader,
-  ByteWriter,
-  decodeUtf8,
-  encodeUtf8,
-  fromHex,
-  toHex,
-} from '../lib/core/bytes.ts';
+import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../lib/core/bytes.ts';
 import { memoise } from '../lib/core/caches.ts';
 import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
 import { DecodeError } from '../lib/core/errors.ts';
@@ -148,7 +141,8 @@ export function encodeDnsNameEntries(names: Iterable<DnsNameEntry>): Uint8Array 
   };
   for (const { hostname, containerId, type, data, version, isAutomatic } of names) {
     text(hostname);
-    if (/^[0-9a-f]{64}$/.test(containerId)) writer.u16be(HEX_ID).bytes(fromHex(containerId));
+    if (/^[0-9a-f]{64}$/.test(containerId))
+      writer.u16be(HEX_ID).bytes(Uint8Array.fromHex(containerId));
     else text(containerId);
     text(type);
     text(data);
@@ -165,7 +159,9 @@ export function decodeDnsNameEntries(content: Uint8Array, origin: PeerName): Dns
   const reader = new ByteReader(content);
   const text = (): string => {
     const length = reader.u16be();
-    return length === HEX_ID ? toHex(reader.bytes(HEX_ID_BYTES)) : decodeUtf8(reader.bytes(length));
+    return length === HEX_ID
+      ? reader.bytes(HEX_ID_BYTES).toHex()
+      : decodeUtf8(reader.bytes(length));
   };
   const names: DnsNameEntry[] = [];
   for (let count = 1; reader.remainingBytes > 0; count++) {

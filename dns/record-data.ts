@@ -7,7 +7,6 @@
  *   SRV    10 60 8080 web.weave.local. priority, weight, port, target (RFC 2782)
  */
 
-import { toHex } from '../lib/core/bytes.ts';
 import { parseHostName, toFullyQualifiedName } from '../lib/core/domain-name.ts';
 import { DecodeError } from '../lib/core/errors.ts';
 import { ipv6Bytes, parseIp } from '../lib/core/ip.ts';
@@ -107,6 +106,6 @@ function formatSrv({ priority, weight, port, target }: SrvData): string {
  */
 export function toReverseLookupName({ type, data }: DnsRecordData): string {
   if (type === 'A') return `${data.split('.').reverse().join('.')}.in-addr.arpa.`;
-  const nibbles = toHex(ipv6Bytes(data) as Uint8Array);
+  const nibbles = (ipv6Bytes(data) as Uint8Array).toHex();
   return `${[...nibbles].reverse().join('.')}.ip6.arpa.`;
 }

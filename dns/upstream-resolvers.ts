@@ -112,7 +112,7 @@ export class UpstreamResolvers {
           (causesLoop || (failedAtMs ?? probedAtMs) > probedAtMs)),
     );
     return due.map((server) => {
-      const id = Buffer.from(this.#deps.random.bytes(8)).toString('hex');
+      const id = this.#deps.random.bytes(8).toHex();
       server.probeName = `${id}.${PROBE_DOMAIN}`;
       server.probedAtMs = nowMs;
       server.hasProbeLoopedBack = false;

@@ -6,7 +6,6 @@
  * Every host checks the ports of every target. Otherwise it could route a refused packet onwards,
  * and the target would credit that packet to it.
  */
-import { getOrInsert } from '../lib/core/caches.ts';
 import { type Cidr, type Family, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import { readU16, readU32 } from './packet/datagram-layout.ts';
@@ -48,7 +47,7 @@ export class PublishedPortGuard {
     for (const { addresses, ports } of targets) {
       for (const address of addresses.map(ipBytes)) {
         const key = readU16(address, address.length - 2);
-        getOrInsert(this.#targets, key, () => []).push({ address, ports });
+        this.#targets.getOrInsert(key, []).push({ address, ports });
       }
     }
     this.#nonClients = nonClients

@@ -15,7 +15,7 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { fromHex, toHex } from '../lib/core/bytes.ts';
+import { decodeHex } from '../lib/core/bytes.ts';
 import { errorCode, errorText } from '../lib/core/errors.ts';
 import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.ts';
 import { RateLimitedLog } from '../lib/core/log.ts';
@@ -763,7 +763,9 @@ export class Mesh {
 
   /** Returns the other hosts' records that should survive a restart, as gossip messages in hex. */
   listRecordsToSave(): string[] {
-    return [...encodeSignedRecords(selectSavedRecords(this.records, this.#peerStates))].map(toHex);
+    return [...encodeSignedRecords(selectSavedRecords(this.records, this.#peerStates))].map(
+      (bytes) => bytes.toHex(),
+    );
   }
 
   /**
@@ -773,7 +775,7 @@ export class Mesh {
    */
   restoreRecords(messages: readonly string[]): void {
     for (const hex of messages)
-      this.records.onGossip(fromHex(hex), this.#options.name, this.#nowMs);
+      this.records.onGossip(decodeHex(hex), this.#options.name, this.#nowMs);
   }
 
   /**

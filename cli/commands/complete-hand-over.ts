@@ -1,7 +1,6 @@
 /** The last step of `weave join` with a hand-over token, which makes this host the only admin. */
 import { HAND_OVER_ENDPOINT } from '../../lib/api/join/join-endpoints.ts';
 import { findHandOverCaKey, parseJoinToken } from '../../lib/api/join/token.ts';
-import { toHex } from '../../lib/core/bytes.ts';
 import { BACKUP_COMMAND } from '../backup-command.ts';
 import type { CommandContext } from '../command-interface.ts';
 import { fetchRunningSettings } from './launch.ts';
@@ -18,7 +17,7 @@ export async function completeHandOver(
   const token = parseJoinToken(text);
   const caKey = token && findHandOverCaKey(token, (await fetchRunningSettings(context)).standing);
   if (token === null || caKey === null) return null;
-  const request = { issuer: toHex(token.issuer), caKey };
+  const request = { issuer: token.issuer.toHex(), caKey };
   const { demoted } = await context.router.call(HAND_OVER_ENDPOINT, request);
   if (demoted === null) return null;
   return `This host is now the only admin, and ${demoted} is a worker. Back this host up, and keep the archive secret:\n\n    ${BACKUP_COMMAND}\n`;

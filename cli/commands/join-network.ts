@@ -20,7 +20,6 @@ import {
 } from '../../lib/api/join/token.ts';
 import type { RequestedSettings } from '../../lib/api/settings-endpoint.ts';
 import { ApiResponseError } from '../../lib/api/transport.ts';
-import { toHex } from '../../lib/core/bytes.ts';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import {
   isPrivateTarget,
@@ -248,7 +247,7 @@ async function joinWhileStopped(
   const local = describeLaunch({ ...plan, options }, context);
   const { standing, passwordCaKey } = local;
   const token = parseJoinToken(plan.token);
-  const tokenId = token && toHex(token.id);
+  const tokenId = token?.id.toHex() ?? null;
   // The issuer has nothing more to give once this host has rotated the password of a hand-over.
   const isSpent =
     token !== null && findHandOverCaKey(token, { caKeys: standing.caKeys.slice(1) }) !== null;

@@ -15,7 +15,6 @@ import {
 } from '../../lib/api/join/join-endpoints.ts';
 import { parseJoinToken, TOKEN_ID_PATTERN } from '../../lib/api/join/token.ts';
 import type { RouterStatusReport } from '../../lib/api/status-report.ts';
-import { toHex } from '../../lib/core/bytes.ts';
 import { nameSuffixOf } from '../../lib/core/domain-name.ts';
 import { parseDuration } from '../../lib/core/duration.ts';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
@@ -86,7 +85,7 @@ const revokeJoinToken = defineChangeCommand({
   resultFields: ['id', 'members', 'unreachableIssuer'],
   async handler({ context, ID: given }) {
     const token = parseJoinToken(unwrapSecret(given));
-    const id = token === null ? given : toHex(token.id);
+    const id = token === null ? given : token.id.toHex();
     if (!TOKEN_ID_PATTERN.test(id)) {
       const shown =
         given.length > MAX_QUOTED_LENGTH ? `${given.slice(0, MAX_QUOTED_LENGTH)}…` : given;

@@ -11,7 +11,6 @@ import {
   type SurveyedHost,
   type ThroughputRates,
 } from '../../lib/api/host-survey.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { SurveyMessage } from './survey-message.ts';
 
@@ -61,7 +60,7 @@ export class HostSurvey {
       if (!reachable.has(peer) && nowMs - askedMs > VALID_MS) this.#hosts.delete(peer);
     const due = [...reachable]
       .filter((peer) => canAnswer(peer) !== 'no')
-      .map((peer) => [peer, getOrInsert(this.#hosts, peer, () => new HostRecord())] as const)
+      .map((peer) => [peer, this.#hosts.getOrInsertComputed(peer, () => new HostRecord())] as const)
       .sort(([, a], [, b]) => a.askedMs - b.askedMs || 0)
       .slice(0, MAX_SURVEYED_HOSTS);
     this.#lastId += 1;

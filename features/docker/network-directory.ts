@@ -5,7 +5,6 @@
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.ts';
 import { equalBytes } from '../../lib/core/bytes.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.ts';
 import {
   type Cidr,
@@ -325,8 +324,8 @@ function buildIndex(
     if (address === null) continue;
     for (const each of listAddresses(entry)) byAddress.set(each, entry);
     for (const key of names.map((name) => `${network} ${name}`)) {
-      getOrInsert(byName, key, () => []).push(entry);
-      if (isAdmin(origin)) getOrInsert(adminsByName, key, () => []).push(entry);
+      byName.getOrInsert(key, []).push(entry);
+      if (isAdmin(origin)) adminsByName.getOrInsert(key, []).push(entry);
     }
   }
   const dualStack = entries.filter(({ ipv6 }) => ipv6 !== undefined);

@@ -6,7 +6,7 @@
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { HandOverReply, HandOverRequest } from '../../lib/api/join/join-endpoints.ts';
-import { ByteReader, concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { ByteReader, concatBytes, equalBytes } from '../../lib/core/bytes.ts';
 import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.ts';
 import { errorFields, RequestError } from '../../lib/core/errors.ts';
 import { RateLimitedLog } from '../../lib/core/log.ts';
@@ -74,7 +74,7 @@ export class HandOverService {
     authority.assertAdmin();
     const founder = members
       .list()
-      .find(({ name, publicKey }) => toHex(computeHostId(name, publicKey)) === issuer);
+      .find(({ name, publicKey }) => computeHostId(name, publicKey).toHex() === issuer);
     const isPending = caKey === members.caKey || store.state.unconfirmedHandOver === caKey;
     if (!isPending || founder === undefined) return { demoted: null };
     // The operator has made the founder an admin again.
@@ -134,10 +134,10 @@ export class HandOverService {
    */
   #subjectOf(kind: number): Uint8Array {
     const { caKey, store } = this.#context.members;
-    if (kind === Kind.released) return fromHex(caKey);
+    if (kind === Kind.released) return Uint8Array.fromHex(caKey);
     const ids = [...store.records.keys()].sort();
     return createHash('sha256')
-      .update(fromHex(ids.join('')))
+      .update(Uint8Array.fromHex(ids.join('')))
       .digest();
   }
 
@@ -184,10 +184,10 @@ export class HandOverService {
   #prepare(nonce: Uint8Array, successor: PeerName): boolean {
     const { grants, joinService, env, isReady } = this.#context;
     if (!isReady() || !joinService.isSuccessor(successor)) return false;
-    if (toHex(nonce) === this.#preparedNonce) return true;
+    if (nonce.toHex() === this.#preparedNonce) return true;
     if (!this.#grantLimiter.tryTake(env.clock.nowMs())) return false;
     grants?.grantOwnWorkloads();
-    this.#preparedNonce = toHex(nonce);
+    this.#preparedNonce = nonce.toHex();
     return true;
   }
 }

@@ -4,7 +4,7 @@
  * and authenticated from end to end. Source: spec/protocol.md 12.1.
  */
 import { JOIN_GREETING, JoinRejectionCode } from '../../lib/api/join/exchange.ts';
-import { ByteReader, concatBytes, decodeUtf8, encodeUtf8, toHex } from '../../lib/core/bytes.ts';
+import { ByteReader, concatBytes, decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
 import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
@@ -110,4 +110,4 @@ export class JoinForwarder {
   }
 }
 
-const streamKey = (peer: PeerName, id: Uint8Array): string => `${peer} ${toHex(id)}`;
+const streamKey = (peer: PeerName, id: Uint8Array): string => `${peer} ${id.toHex()}`;

@@ -26,7 +26,7 @@ import type {
   RevokeJoinTokenReply,
 } from '../../lib/api/join/join-endpoints.ts';
 import { formatJoinToken } from '../../lib/api/join/token.ts';
-import { concatBytes, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { concatBytes, decodeHex, equalBytes } from '../../lib/core/bytes.ts';
 import { computeHostId, isSignedBy } from '../../lib/core/crypto/host-key.ts';
 import { isGeneratedPassword } from '../../lib/core/crypto/network-password.ts';
 import { toDnsLabel } from '../../lib/core/domain-name.ts';
@@ -227,7 +227,7 @@ export class JoinService {
     const issuer = computeHostId(name, hostKey.publicKey);
     const password = members?.password() ?? null;
     return {
-      id: toHex(token.id),
+      id: token.id.toHex(),
       token: formatJoinToken({ ...token, issuer, replaces }),
       expires: new Date(facts.wallMs + limits.validMs).toISOString(),
       port: this.#context.config.port,
@@ -387,9 +387,9 @@ export class JoinService {
       members
         ?.list()
         .filter(({ name, isAdmin }) => isAdmin && name !== members.name)
-        .map(({ name, publicKey }) => [toHex(computeHostId(name, publicKey)), name]),
+        .map(({ name, publicKey }) => [computeHostId(name, publicKey).toHex(), name]),
     );
-    return this.#adminsById.get(toHex(hostId));
+    return this.#adminsById.get(hostId.toHex());
   }
 
   /**
@@ -446,7 +446,7 @@ export class JoinService {
       identity: this.#identity,
       findTokenSecret: (id) => {
         const token = this.#findToken(id);
-        return typeof token === 'number' ? token : fromHex(token.secret);
+        return typeof token === 'number' ? token : decodeHex(token.secret);
       },
       admitHost: (id, host) => this.#admitHost(id, host, remoteAddr),
     };
@@ -471,7 +471,7 @@ export class JoinService {
   #findToken(id: Uint8Array): IssuedJoinToken | JoinRejectionCode {
     const { clock } = this.#context.env;
     try {
-      return this.#loadTokens().get(toHex(id)) ?? JoinRejectionCode.unknownToken;
+      return this.#loadTokens().get(id.toHex()) ?? JoinRejectionCode.unknownToken;
     } catch (error) {
       // Catch disk errors, so that a remote client cannot crash the router.
       const text = 'cannot read the join tokens';
@@ -559,7 +559,8 @@ export class JoinService {
     const context = this.#context;
     const { name, publicKey, networkTag } = host;
     if (networkTag !== null) {
-      const expected = context.members && computeNetworkTag(context.members.psk, fromHex(token.id));
+      const expected =
+        context.members && computeNetworkTag(context.members.psk, decodeHex(token.id));
       const isSameNetwork = expected !== null && equalBytes(networkTag, expected);
       if (!isSameNetwork) return JoinRejectionCode.otherNetwork;
     }

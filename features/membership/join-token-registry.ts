@@ -2,7 +2,6 @@
 import * as z from 'zod';
 import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.ts';
 import { deriveTokenId, type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.ts';
-import { toHex } from '../../lib/core/bytes.ts';
 import { RequestError } from '../../lib/core/errors.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
@@ -153,9 +152,9 @@ export class JoinTokenRegistry {
     const adminRole = handsOver ? 'hand-over' : 'admin';
     const role = isAdmin ? adminRole : workerRole;
     const id = deriveTokenId(secret, caKey, caKey === null ? null : role);
-    this.#tokens.set(toHex(id), {
-      id: toHex(id),
-      secret: toHex(secret),
+    this.#tokens.set(id.toHex(), {
+      id: id.toHex(),
+      secret: secret.toHex(),
       issuedAtMs: wallMs,
       expiresAtMs: wallMs + validMs,
       usesLeft: uses,
@@ -180,7 +179,7 @@ export class JoinTokenRegistry {
 
   /** Consumes one use of a valid token, and ends the unused tokens that this join supersedes. */
   consumeUse(id: Uint8Array, lastKeyId: string): void {
-    const token = this.#tokens.get(toHex(id));
+    const token = this.#tokens.get(id.toHex());
     if (token === undefined) return;
     const usesLeft = token.usesLeft === null ? null : token.usesLeft - 1;
     this.#tokens.set(token.id, { ...token, usesLeft, useCount: token.useCount + 1, lastKeyId });

@@ -20,7 +20,7 @@ import {
   savePendingJoin,
 } from '../../lib/api/join/io/join-files.ts';
 import type { RouterSettings } from '../../lib/api/settings-endpoint.ts';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { decodeUtf8, encodeUtf8, equalBytes } from '../../lib/core/bytes.ts';
 import {
   computeHostId,
   HOST_KEY_SEED_BYTES,
@@ -168,7 +168,7 @@ export class MembershipStore {
       this.#saver.markChanged();
       if (caKeyChange !== null) this.#discardRetiredPassword(members);
     });
-    this.reusableToken = toHex(members.psk) === state?.psk ? state.reusableToken : null;
+    this.reusableToken = members.psk.toHex() === state?.psk ? state.reusableToken : null;
     if (join !== null && join.grant?.caKey === members.caKey) this.#finishJoin(join);
     this.handleMembershipChanged();
     return members;
@@ -190,7 +190,7 @@ export class MembershipStore {
       grant: readPendingJoin(this.#options.dbPrefix)?.grant ?? null,
     });
     const { psk } = members;
-    return { psk, text: members.passwordForLegacyPeers(), isNew: toHex(psk) !== state?.psk };
+    return { psk, text: members.passwordForLegacyPeers(), isNew: psk.toHex() !== state?.psk };
   }
 
   /**
@@ -201,7 +201,7 @@ export class MembershipStore {
     const { dbPrefix } = this.#options;
     const join = readPendingJoin(dbPrefix);
     try {
-      const seed = join === null ? readHostKey(dbPrefix) : fromHex(join.hostKeySeed);
+      const seed = join === null ? readHostKey(dbPrefix) : Uint8Array.fromHex(join.hostKeySeed);
       if (seed === null || join?.grant === null) return null;
       const stored = { state: this.#file.peek(), grant: join?.grant ?? null };
       return this.#create({ name, hostKey: new HostKey(seed), password: null, ...stored });
@@ -215,13 +215,13 @@ export class MembershipStore {
     const { lastJoin, unfinished } = readJoinHistory(this.#options.dbPrefix);
     const role = members?.isAdmin ? 'admin' : 'worker';
     return {
-      passwordCaKey: this.#password && toHex(new SigningKey(this.#password.caSeed).publicKey),
+      passwordCaKey: this.#password && new SigningKey(this.#password.caSeed).publicKey.toHex(),
       passwordFile: this.#passwordFile,
       standing: {
         role: members?.status === 'member' ? role : null,
         isEphemeral: members?.isEphemeral === true,
         caKeys: members === null ? [] : [members.caKey, ...members.store.retiredCaKeys],
-        hostId: members && toHex(computeHostId(members.name, members.hostKey.publicKey)),
+        hostId: members && computeHostId(members.name, members.hostKey.publicKey).toHex(),
         hasExpired: members?.status === 'expired',
         lastJoin,
         unfinishedTokenId: unfinished?.tokenId ?? null,
@@ -306,7 +306,7 @@ export class MembershipStore {
     if (members === null || join.grant === null) return true;
     savePendingJoin(dbPrefix, join);
     this.#unsavedJoin = null;
-    const { publicKey } = new HostKey(fromHex(join.hostKeySeed));
+    const { publicKey } = new HostKey(Uint8Array.fromHex(join.hostKeySeed));
     if (!equalBytes(publicKey, members.hostKey.publicKey)) return false;
     try {
       members.join(join.grant);
@@ -408,7 +408,7 @@ export class MembershipStore {
         `this host joined the network with the peer name ${join.name}, but the "name" option is ${formatPeerName(name)}; remove the option, or join again with a new token`,
       );
     }
-    storeHostKey(this.#options.dbPrefix, fromHex(join.hostKeySeed));
+    storeHostKey(this.#options.dbPrefix, Uint8Array.fromHex(join.hostKeySeed));
   }
 
   #finishJoin(join: PendingJoin): void {

@@ -21,7 +21,7 @@ import {
   STATUS_BY_TRANSIENT_JOIN_ERROR,
 } from '../../lib/api/join/join-endpoints.ts';
 import { INVALID_JOIN_TOKEN_MESSAGE, parseJoinToken } from '../../lib/api/join/token.ts';
-import { equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { decodeHex, equalBytes } from '../../lib/core/bytes.ts';
 import { computeHostId } from '../../lib/core/crypto/host-key.ts';
 import { errorFields, RequestError, WeaveError } from '../../lib/core/errors.ts';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
@@ -123,7 +123,7 @@ export class RejoinService {
     };
     const { join, lastJoin } = await redeemJoinToken(addresses, token, applicant, env.random);
     const peer = lastJoin.peer as string;
-    if (join.grant?.psk !== toHex(psk)) {
+    if (join.grant?.psk !== psk.toHex()) {
       throw new WeaveError('join-invalid', `${peer} sent a certificate for another network`);
     }
     if (former !== undefined) assertSameCaKey(join.grant, members, peer);
@@ -164,7 +164,7 @@ export class RejoinService {
     const { env } = this.#context;
     try {
       if (members.status === 'expired') {
-        const former = { hostKey: members.hostKey, certificate: fromHex(stored.certificate) };
+        const former = { hostKey: members.hostKey, certificate: decodeHex(stored.certificate) };
         await this.#join(
           { addresses: [stored.issuerAddress], token: stored.token },
           members,
@@ -193,7 +193,7 @@ export class RejoinService {
     if (this.#isStopped) return;
     assertSameCaKey(grant, members, stored.issuerAddress);
     this.#context.membershipStore.reusableToken = { ...stored, certificate: grant.certificate };
-    members.receive([decodeTrustRecord(fromHex(grant.certificate))], 'local');
+    members.receive([decodeTrustRecord(decodeHex(grant.certificate))], 'local');
     env.log.info('received a certificate with the stored join token', {
       issuer: stored.issuerAddress,
     });

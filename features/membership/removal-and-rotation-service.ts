@@ -16,7 +16,6 @@ import type {
   MembersChangePreview,
   MembersChangeResult,
 } from '../../lib/api/membership-endpoints.ts';
-import { toHex } from '../../lib/core/bytes.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
 import { formatProblem } from '../../lib/core/problem.ts';
@@ -179,7 +178,7 @@ export class RemovalAndRotationService {
   }
 
   #preview({ summary, keptEntries }: MemberChangePlan): MembersChangePreview {
-    const previewId = toHex(this.#context.env.random.bytes(8));
+    const previewId = this.#context.env.random.bytes(8).toHex();
     const { hostNames, name } = this.#context.members;
     this.#previews.set(
       previewId,

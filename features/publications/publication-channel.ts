@@ -9,7 +9,6 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
 import * as z from 'zod';
 import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { DecodeError, errorText } from '../../lib/core/errors.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
@@ -126,8 +125,7 @@ export class PublicationChannel {
 
   async #ask(question: Question, publications: readonly Publication[]): Promise<unknown[]> {
     const byHost = new Map<PeerName, Publication[]>();
-    for (const each of publications)
-      getOrInsert(byHost, each[endOf(question)].host, () => []).push(each);
+    for (const each of publications) byHost.getOrInsert(each[endOf(question)].host, []).push(each);
     const answers = new Map<Publication, unknown>();
     const askHost = async ([host, open]: [PeerName, Publication[]]): Promise<void> => {
       // A host may answer only the first publications of a message.

@@ -14,7 +14,6 @@ import {
 } from '../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
 import {
   findDnsPort,
@@ -299,8 +298,7 @@ export class PublicationService {
     if (publications.length === 0 && this.#guardTable === null) return;
     this.addresses.update(publications);
     const byTarget = new Map<string, Publication[]>();
-    for (const each of publications)
-      getOrInsert(byTarget, identifyEnd(each.target), () => []).push(each);
+    for (const each of publications) byTarget.getOrInsert(identifyEnd(each.target), []).push(each);
     const targets = [...byTarget.values()].map((received) => ({
       addresses: this.#listAddressesOf((received[0] as Publication).target),
       ports: received.map((publication) => ({

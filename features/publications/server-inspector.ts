@@ -2,7 +2,6 @@
 import { MARKS } from '../../host/firewall/layout.ts';
 import { isConntrackFull } from '../../host/linux/kernel-table-monitor.ts';
 import { listMeshSourcePorts } from '../../host/linux/underlay-routes.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import type { Family } from '../../lib/core/ip.ts';
 import type { MemberContext } from './context.ts';
 import { isLoopback, isOnPorts, type Listener, readListeners } from './listeners.ts';
@@ -58,7 +57,7 @@ export class ServerInspector {
     const served = this.#service.listServed(family).find((each) => each.text === text);
     if (served === undefined) return undefined;
     const key = `${family} ${text}`;
-    return getOrInsert(this.#probes, key, () =>
+    return this.#probes.getOrInsertComputed(key, () =>
       probePort(served.to, target.ports, MARKS.publicationProbe).finally(() =>
         this.#probes.delete(key),
       ),

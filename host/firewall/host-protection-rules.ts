@@ -85,7 +85,7 @@ export function renderForgedIcmpRules({ neighbours }: HostRulesetInput) {
   const dropErrors = (errors: string, isV6: boolean): string[] => {
     const list = neighbours
       .filter((address) => isIpv6(address) === isV6)
-      .map((address) => `0x${Buffer.from(ipBytes(address)).toString('hex')}`);
+      .map((address) => `0x${ipBytes(address).toHex()}`);
     const destination = isV6 ? '@th,256,128' : '@th,192,32';
     return list.length === 0
       ? []

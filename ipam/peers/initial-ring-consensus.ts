@@ -100,7 +100,7 @@ export class InitialRingConsensus {
   get encodedVotes(): string | null {
     const localEntry = this.#paxosNode?.ownEntry ?? null;
     if (this.#isFinished || localEntry === null) return null;
-    return Buffer.from(encodePaxosVotes([localEntry])).toString('hex');
+    return encodePaxosVotes([localEntry]).toHex();
   }
 
   /** Starts the vote, unless it is already running or has finished. */

@@ -5,24 +5,19 @@
  */
 import { DecodeError } from './errors.ts';
 
-const HEX = /^(?:[0-9a-fA-F]{2})*$/;
-
-/** Encodes bytes as lower-case hex without separators. */
-export function toHex(bytes: Uint8Array): string {
-  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('hex');
-}
-
 /**
- * Decodes a hex string.
+ * Decodes a hex string from a file or a peer, whose reader handles a `DecodeError` as corruption.
  * @throws {DecodeError} `hex-invalid` unless the string has an even number of hex digits.
  */
-export function fromHex(text: string): Uint8Array {
-  if (!HEX.test(text))
+export function decodeHex(text: string): Uint8Array {
+  try {
+    return Uint8Array.fromHex(text);
+  } catch {
     throw new DecodeError(
       'hex-invalid',
       'invalid hex string: expected an even number of hex digits',
     );
-  return new Uint8Array(Buffer.from(text, 'hex'));
+  }
 }
 
 export function concatBytes(...parts: readonly Uint8Array[]): Uint8Array {

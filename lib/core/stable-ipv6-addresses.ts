@@ -4,7 +4,6 @@
  * followed by the interface name.
  */
 
-import { fromHex } from './bytes.ts';
 import { type Ip, ipFromBytes } from './ip.ts';
 
 export const IPV6_ADDRESSES_FILE = '/proc/net/if_inet6';
@@ -26,6 +25,6 @@ export function parseStableIpv6Addresses(text: string): LocalIpv6Address[] {
   return text.split('\n').flatMap((line) => {
     const [address = '', , , scope, flags = '', interfaceName = ''] = line.trim().split(/\s+/);
     const isStable = scope === GLOBAL && (Number.parseInt(flags, 16) & UNSTABLE_FLAGS) === 0;
-    return isStable ? [{ ip: ipFromBytes(fromHex(address)), interfaceName }] : [];
+    return isStable ? [{ ip: ipFromBytes(Uint8Array.fromHex(address)), interfaceName }] : [];
   });
 }

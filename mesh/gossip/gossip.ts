@@ -3,7 +3,6 @@
  * outgoing messages (spec/weave-net-2/wire-protocol.md 5). It does no I/O. The owner calls
  * `next(connId)` to get the next message when a connection is writable.
  */
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
@@ -245,7 +244,7 @@ export class Gossip {
   pollMatch(channels: readonly PartialGossipChannel[]): boolean {
     let isMatch = true;
     for (const connId of [...this.#digestReplyLimiters.keys()].slice(0, COMPARED_NEIGHBOURS)) {
-      const unmatched = getOrInsert(this.#unmatchedParts, connId, () => new Map());
+      const unmatched = this.#unmatchedParts.getOrInsertComputed(connId, () => new Map());
       for (const channel of channels) {
         if (unmatched.get(channel.name)?.length === 0) continue;
         isMatch = false;

@@ -6,7 +6,6 @@
  *
  * Source: spec/protocol.md 5.
  */
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { coversSubject, EVERY_SUBJECT, isGrantSubject } from '../../lib/core/grant.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { firstKeyIdOf, type HostCertificate, type PolicyEntry } from './trust-record.ts';
@@ -63,13 +62,13 @@ export class Grants {
       const { type, text, isActive, hasUnknownFields } = entry;
       const [subject = ''] = text.split(' ');
       if (type === 'grant' && isActive && !hasUnknownFields && isGrantSubject(subject))
-        getOrInsert(signed, holderOfGrant(entry), () => []).push(subject);
+        signed.getOrInsert(holderOfGrant(entry), []).push(subject);
     }
     for (const name of store.certificates.keys()) {
       const key = store.acceptedKeyOf(name);
       if (key === null) continue;
       const subjects = listHolders(key).flatMap((holder) =>
-        getOrInsert(this.byHolder, holder, () => signed.get(holder) ?? []),
+        this.byHolder.getOrInsertComputed(holder, () => signed.get(holder) ?? []),
       );
       // Any entry for `*`, such as a withdrawal, takes the place of the flag.
       if (key.isAdmin || (key.wasAdmin && !store.policies.has(formatFullGrantKey(key))))
@@ -77,7 +76,7 @@ export class Grants {
       else this.byWorker.set(name, [...new Set(subjects)].sort());
       for (const subject of this.byWorker.get(name) ?? []) {
         const index = subject.endsWith('*') ? this.#workersByPattern : this.#workersBySubject;
-        getOrInsert(index, subject, () => []).push(name);
+        index.getOrInsert(subject, []).push(name);
       }
     }
   }

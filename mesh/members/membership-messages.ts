@@ -12,7 +12,7 @@
  *
  * Source: spec/protocol.md 5.4.
  */
-import { ByteReader, ByteWriter, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
 import { SIGNING_KEY_BYTES } from '../../lib/core/crypto/host-key.ts';
 import { decodeTrustRecordList, encodeTrustRecordList, type TrustRecord } from './trust-record.ts';
 
@@ -67,11 +67,11 @@ export function encodeMembershipMessage(message: MembershipMessage): Uint8Array 
   if (message.kind === 'hello') {
     const flags =
       (message.hasSnapshot ? HAS_SNAPSHOT : 0) | (message.hasPassword ? HAS_PASSWORD : 0);
-    writer.bytes(fromHex(message.caKey)).u8(flags);
+    writer.bytes(Uint8Array.fromHex(message.caKey)).u8(flags);
   }
   if ('records' in message) writer.bytes(encodeTrustRecordList(message.records));
   if (message.kind === 'refuse') writer.u8(REASONS.indexOf(message.reason));
-  if (message.kind === 'stored') writer.bytes(fromHex(message.recordId));
+  if (message.kind === 'stored') writer.bytes(Uint8Array.fromHex(message.recordId));
   return writer.finish();
 }
 
@@ -86,7 +86,7 @@ export function decodeMembershipMessage(payload: Uint8Array): MembershipMessage 
     case undefined:
       return null;
     case 'hello': {
-      const caKey = toHex(reader.bytes(SIGNING_KEY_BYTES));
+      const caKey = reader.bytes(SIGNING_KEY_BYTES).toHex();
       const flags = reader.u8();
       const hasSnapshot = (flags & HAS_SNAPSHOT) !== 0;
       const hasPassword = (flags & HAS_PASSWORD) !== 0;
@@ -103,7 +103,7 @@ export function decodeMembershipMessage(payload: Uint8Array): MembershipMessage 
     case 'refuse':
       return { kind, reason: REASONS[reader.u8()] ?? 'other-ca' };
     case 'stored':
-      return { kind, recordId: toHex(reader.bytes(RECORD_ID_BYTES)) };
+      return { kind, recordId: reader.bytes(RECORD_ID_BYTES).toHex() };
     default:
       return { kind };
   }

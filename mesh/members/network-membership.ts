@@ -8,7 +8,7 @@
  */
 
 import { strict as assert } from 'node:assert';
-import { decodeUtf8, encodeUtf8, equalBytes, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { decodeHex, decodeUtf8, encodeUtf8, equalBytes } from '../../lib/core/bytes.ts';
 import { type HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.ts';
 import {
   CA_SEED_BYTES,
@@ -163,7 +163,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const configured = password && deriveCaCredentials(password);
     const saved = options.state ?? null;
     const isPasswordNew = configured !== null && configured.caKey !== saved?.configuredCaKey;
-    const psk = grant?.psk ?? (isPasswordNew && password ? toHex(password.psk) : saved?.psk);
+    const psk = grant?.psk ?? (isPasswordNew && password ? password.psk.toHex() : saved?.psk);
     const state = saved?.psk === psk ? saved : null;
     const caKey = state?.caKey ?? grant?.caKey ?? configured?.caKey;
     assert(psk !== undefined && caKey !== undefined, 'membership requires credentials');
@@ -171,7 +171,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.name = name;
     this.hostKey = hostKey;
     this.nickname = options.nickname;
-    this.psk = fromHex(psk);
+    this.psk = decodeHex(psk);
     this.#deps = deps;
     this.#keyId = computeHostKeyId(hostKey.publicKey);
     this.#configuredCaKey = configured?.caKey ?? null;
@@ -185,7 +185,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.store = this.#store;
     if (state?.password) {
       const { text, caSeed } = state.password;
-      this.#ca = deriveCaCredentials({ text: fromHex(text), caSeed: fromHex(caSeed) });
+      this.#ca = deriveCaCredentials({ text: decodeHex(text), caSeed: decodeHex(caSeed) });
     }
 
     if (grant !== null) this.join(grant);
@@ -319,7 +319,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       (this.hostNames.peerNamed(label) ?? peer) === peer && !isInUse(label);
     return (
       listHostNameCandidates(toDnsLabel(nickname) ?? FALLBACK_HOST_NAME, peer).find(isFree) ??
-      `${FALLBACK_HOST_NAME}-${toHex(this.#deps.random.bytes(8))}`
+      `${FALLBACK_HOST_NAME}-${this.#deps.random.bytes(8).toHex()}`
     );
   }
 
@@ -442,13 +442,13 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const ca = this.#ca;
     return {
       version: 1,
-      psk: toHex(this.psk),
+      psk: this.psk.toHex(),
       caKey: this.caKey,
-      password: ca && { text: toHex(ca.text), caSeed: toHex(ca.caSeed) },
+      password: ca && { text: ca.text.toHex(), caSeed: ca.caSeed.toHex() },
       configuredCaKey: this.#configuredCaKey,
       keyId: this.#keyId,
       tokenEpoch: this.#tokenEpoch,
-      records: [...this.#store.records.values()].map(({ bytes }) => toHex(bytes)),
+      records: [...this.#store.records.values()].map(({ bytes }) => bytes.toHex()),
       denylist: [...this.#store.denylist],
       expiredKeys: Object.fromEntries(this.#store.expiredKeys),
       deniedSerials: this.#store.deniedSerials.ranges,
@@ -498,8 +498,8 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    * @throws {RequestError} With code `ca-key-retired` if the grant is for a former CA key.
    */
   join(grant: JoinGrant): void {
-    assert(grant.psk === toHex(this.psk), 'the join grant has another pre-shared key');
-    const certificate = decodeTrustRecord(fromHex(grant.certificate));
+    assert(grant.psk === this.psk.toHex(), 'the join grant has another pre-shared key');
+    const certificate = decodeTrustRecord(decodeHex(grant.certificate));
     const password = grant.password === null ? null : encodeUtf8(grant.password);
     const ca = password && deriveCaCredentials(parseNetworkPassword(password));
     if (certificate.caKey !== grant.caKey || (ca !== null && ca.caKey !== grant.caKey)) {
@@ -630,9 +630,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       grants,
     );
     return {
-      psk: toHex(this.psk),
+      psk: this.psk.toHex(),
       caKey: this.caKey,
-      certificate: toHex(record.bytes),
+      certificate: record.bytes.toHex(),
       password: options.isAdmin ? this.password() : null,
     };
   }
@@ -959,7 +959,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     // Only a stolen admin voids serials that have not been issued yet.
     this.#lastSerial =
       next === null || this.#store.deniedSerials.has(next)
-        ? { series: toHex(this.#deps.random.bytes(SERIES_BYTES)), number: 0 }
+        ? { series: this.#deps.random.bytes(SERIES_BYTES).toHex(), number: 0 }
         : next;
     return { serial: this.#lastSerial, removeAfterSeconds, firstKeyId };
   }
@@ -1034,7 +1034,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Records a change for a Weave Net 2 host, which has no key that could be revoked. */
   #revokeKeyless(name: PeerName, reason: KeyRevocation['reason']): KeyRevocation {
-    return this.#revoke({ name, keyId: toHex(this.#deps.random.bytes(KEY_ID_BYTES)) }, reason);
+    return this.#revoke({ name, keyId: this.#deps.random.bytes(KEY_ID_BYTES).toHex() }, reason);
   }
 
   #sign(entries: readonly TrustEntry[]): TrustRecord {
@@ -1132,7 +1132,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   #newTokenEpoch(): string {
-    return toHex(this.#deps.random.bytes(8));
+    return this.#deps.random.bytes(8).toHex();
   }
 }
 
@@ -1183,7 +1183,7 @@ function deriveCaCredentials({
   caSeed,
 }: Pick<NetworkPassword, 'text' | 'caSeed'>): CaCredentials {
   const signingKey = new SigningKey(caSeed);
-  return { text, caSeed, signingKey, caKey: toHex(signingKey.publicKey) };
+  return { text, caSeed, signingKey, caKey: signingKey.publicKey.toHex() };
 }
 
 /**
@@ -1196,7 +1196,7 @@ function restoreRecords(state: StoredMembershipState, hasNewKey: boolean): Trust
   const isForFormerKey = (entry: TrustEntry): boolean =>
     entry.type === 'certificate' && computeHostKeyId(entry.publicKey) === state.keyId;
   return state.records
-    .map((hex) => decodeTrustRecord(fromHex(hex)))
+    .map((hex) => decodeTrustRecord(decodeHex(hex)))
     .filter(({ isSnapshot, entries }) => !hasNewKey || isSnapshot || !entries.some(isForFormerKey));
 }
 

@@ -31,8 +31,6 @@ import {
   concatBytes,
   decodeUtf8,
   encodeUtf8,
-  fromHex,
-  toHex,
 } from '../../lib/core/bytes.ts';
 import {
   extractX25519PublicKey,
@@ -246,7 +244,7 @@ export interface TrustRecord extends TrustRecordContent {
  * X25519 key.
  */
 export const computeHostKeyId = (publicKey: Uint8Array): string =>
-  toHex(extractX25519PublicKey(publicKey).subarray(0, KEY_ID_BYTES));
+  extractX25519PublicKey(publicKey).subarray(0, KEY_ID_BYTES).toHex();
 
 /** Returns the ID of the key with which a host first joined. See `EphemeralTerms.firstKeyId`. */
 export const firstKeyIdOf = (key: Pick<HostCertificate, 'ephemeral' | 'publicKey'>): string =>
@@ -278,13 +276,13 @@ export function isTrustRecordSignedBy(
  * it.
  */
 export function signCaKeyLink(former: SigningKey, to: string): CaKeyLink {
-  const signature = former.sign(LINK_LABEL, former.publicKey, fromHex(to));
-  return { type: 'link', from: toHex(former.publicKey), to, signature };
+  const signature = former.sign(LINK_LABEL, former.publicKey, Uint8Array.fromHex(to));
+  return { type: 'link', from: former.publicKey.toHex(), to, signature };
 }
 
 export function isCaKeyLinkValid(link: CaKeyLink, isSigned: SignatureVerifier): boolean {
-  const from = fromHex(link.from);
-  return isSigned(from, link.signature, LINK_LABEL, from, fromHex(link.to));
+  const from = Uint8Array.fromHex(link.from);
+  return isSigned(from, link.signature, LINK_LABEL, from, Uint8Array.fromHex(link.to));
 }
 
 /** Starts the text of the rule that stands for an unreadable record. The record's ID follows. */
@@ -298,7 +296,7 @@ export function decodeTrustRecord(input: Uint8Array): TrustRecord {
   if (input.length > MAX_RECORD_BYTES) throw invalid(`a record has ${input.length} bytes`);
   const bytes = new Uint8Array(input);
   const reader = new ByteReader(bytes.subarray(0, Math.max(0, bytes.length - SIGNATURE_BYTES)));
-  const caKey = toHex(reader.bytes(SIGNING_KEY_BYTES));
+  const caKey = reader.bytes(SIGNING_KEY_BYTES).toHex();
   const flags = reader.u8();
   const author = readName(reader);
   const entries: TrustEntry[] = [];
@@ -379,19 +377,22 @@ function encodeEntry(entry: TrustEntry): Uint8Array {
       writeCertificate(writer, entry);
       break;
     case 'revocation':
-      writer.u48be(entry.name).bytes(fromHex(entry.keyId));
+      writer.u48be(entry.name).bytes(Uint8Array.fromHex(entry.keyId));
       writer.u8(REVOCATION_REASONS.indexOf(entry.reason)).u48be(entry.author);
       if (entry.serial !== undefined) writeSerial(writer, entry.serial);
       if (entry.sequence !== undefined) writer.u16be(entry.sequence);
       break;
     case 'void':
-      writer.bytes(fromHex(entry.series)).u48be(entry.first).u48be(entry.last);
+      writer.bytes(Uint8Array.fromHex(entry.series)).u48be(entry.first).u48be(entry.last);
       break;
     case 'link':
-      writer.bytes(fromHex(entry.from)).bytes(fromHex(entry.to)).bytes(entry.signature);
+      writer
+        .bytes(Uint8Array.fromHex(entry.from))
+        .bytes(Uint8Array.fromHex(entry.to))
+        .bytes(entry.signature);
       break;
     case 'revokedToken':
-      writer.bytes(fromHex(entry.tokenId));
+      writer.bytes(Uint8Array.fromHex(entry.tokenId));
       break;
     default: {
       const text = encodeUtf8(entry.text);
@@ -411,7 +412,7 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       return readCertificate(reader);
     case ENTRY_TYPE.revocation: {
       const name = readName(reader);
-      const keyId = toHex(reader.bytes(KEY_ID_BYTES));
+      const keyId = reader.bytes(KEY_ID_BYTES).toHex();
       const reason = REVOCATION_REASONS[reader.u8()] ?? 'removed';
       const entry = { type: 'revocation', name, keyId, reason, author: readName(reader) } as const;
       return {
@@ -449,12 +450,12 @@ function decodeEntry(type: number, reader: ByteReader): TrustEntry | null {
       };
     }
     case ENTRY_TYPE.link: {
-      const from = toHex(reader.bytes(SIGNING_KEY_BYTES));
-      const to = toHex(reader.bytes(SIGNING_KEY_BYTES));
+      const from = reader.bytes(SIGNING_KEY_BYTES).toHex();
+      const to = reader.bytes(SIGNING_KEY_BYTES).toHex();
       return { type: 'link', from, to, signature: reader.bytes(SIGNATURE_BYTES) };
     }
     case ENTRY_TYPE.revokedToken:
-      return { type: 'revokedToken', tokenId: toHex(reader.bytes(NO_TOKEN.length / 2)) };
+      return { type: 'revokedToken', tokenId: reader.bytes(NO_TOKEN.length / 2).toHex() };
     default:
       return null;
   }
@@ -469,29 +470,29 @@ function writeCertificate(writer: ByteWriter, certificate: HostCertificate): voi
     (ephemeral ? CERTIFICATE_FLAG.ephemeral : 0);
   writer.u48be(name).bytes(publicKey);
   writer.u8(flags | (unknown?.flags ?? 0));
-  writer.bytes(fromHex(tokenId ?? NO_TOKEN)).u48be(author);
+  writer.bytes(Uint8Array.fromHex(tokenId ?? NO_TOKEN)).u48be(author);
   if (hostName !== undefined) {
     writer.u48be(hostName.signedAtMs).u8(hostName.label.length).bytes(encodeUtf8(hostName.label));
   }
   if (ephemeral !== undefined) {
     const { serial, removeAfterSeconds, firstKeyId = '' } = ephemeral;
     writeSerial(writer, serial).u32be(removeAfterSeconds);
-    writer.u8(Number(firstKeyId !== '')).bytes(fromHex(firstKeyId));
+    writer.u8(Number(firstKeyId !== '')).bytes(Uint8Array.fromHex(firstKeyId));
   }
-  writer.bytes(fromHex(unknown?.extension ?? ''));
+  writer.bytes(Uint8Array.fromHex(unknown?.extension ?? ''));
 }
 
 function readCertificate(reader: ByteReader): HostCertificate {
   const name = readName(reader);
   const publicKey = reader.bytes(HOST_KEY_BYTES);
   const allFlags = reader.u8();
-  const token = toHex(reader.bytes(NO_TOKEN.length / 2));
+  const token = reader.bytes(NO_TOKEN.length / 2).toHex();
   const author = readName(reader);
   const hostName = (allFlags & CERTIFICATE_FLAG.named) === 0 ? null : readHostName(reader);
   const ephemeral = (allFlags & CERTIFICATE_FLAG.ephemeral) === 0 ? null : readTerms(reader);
   if (reader.remainingBytes > MAX_EXTENSION_BYTES) throw invalid('a certificate is too long');
   const flags = allFlags & ~KNOWN_FLAGS;
-  const extension = toHex(reader.rest());
+  const extension = reader.rest().toHex();
   return {
     type: 'certificate',
     name,
@@ -508,7 +509,7 @@ function readCertificate(reader: ByteReader): HostCertificate {
 
 function readTerms(reader: ByteReader): EphemeralTerms {
   const terms = { serial: readSerial(reader), removeAfterSeconds: reader.u32be() };
-  return readFlag(reader) ? { ...terms, firstKeyId: toHex(reader.bytes(KEY_ID_BYTES)) } : terms;
+  return readFlag(reader) ? { ...terms, firstKeyId: reader.bytes(KEY_ID_BYTES).toHex() } : terms;
 }
 
 function readHostName(reader: ByteReader): CertifiedName {
@@ -519,9 +520,9 @@ function readHostName(reader: ByteReader): CertifiedName {
 }
 
 const writeSerial = (writer: ByteWriter, { series, number }: CertificateSerial): ByteWriter =>
-  writer.bytes(fromHex(series)).u48be(number);
+  writer.bytes(Uint8Array.fromHex(series)).u48be(number);
 const readSerial = (reader: ByteReader): CertificateSerial => ({
-  series: toHex(reader.bytes(SERIES_BYTES)),
+  series: reader.bytes(SERIES_BYTES).toHex(),
   number: reader.u48be(),
 });
 const readName = (reader: ByteReader): PeerName => reader.u48be() as PeerName;

@@ -12,7 +12,7 @@
  * taken its place. The void serials only grow too, so hosts with the same CA key converge
  * regardless of the order in which records arrive.
  */
-import { equalBytes, fromHex } from '../../lib/core/bytes.ts';
+import { decodeHex, equalBytes } from '../../lib/core/bytes.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { SignatureVerifier } from './keyring.ts';
 import { type SerialRange, SerialRanges } from './serial-ranges.ts';
@@ -142,7 +142,7 @@ export class TrustStore {
   constructor(content: TrustStoreContent, isSigned: SignatureVerifier) {
     this.#isSigned = isSigned;
     this.#caKey = content.caKey;
-    this.#caKeyBytes = fromHex(content.caKey);
+    this.#caKeyBytes = decodeHex(content.caKey);
     this.denylist = new Set(content.denylist);
     this.retiredCaKeys = new Set(content.retiredCaKeys);
     const expiredKeys = Object.entries(content.expiredKeys ?? {}) as [string, PeerName][];
@@ -298,7 +298,7 @@ export class TrustStore {
     const links = listCaKeyLinks(records.filter((record) => record.caKey === caKey));
     const chain = this.#findChainTo(caKey, links);
     if (chain === 'missing') return 'ignored';
-    if (chain === 'forged' || !isTrustRecordSignedBy(fromHex(caKey), snapshot, this.#isSigned)) {
+    if (chain === 'forged' || !isTrustRecordSignedBy(decodeHex(caKey), snapshot, this.#isSigned)) {
       return 'forged';
     }
     remember(this.retiredCaKeys, this.#caKey);
@@ -333,7 +333,7 @@ export class TrustStore {
 
   #switchTo(caKey: string): void {
     this.#caKey = caKey;
-    this.#caKeyBytes = fromHex(caKey);
+    this.#caKeyBytes = decodeHex(caKey);
     this.#voidSerials = new SerialRanges();
     this.#clearRecords();
   }

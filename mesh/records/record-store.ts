@@ -10,8 +10,7 @@
  */
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
-import { equalBytes, toHex } from '../../lib/core/bytes.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
+import { equalBytes } from '../../lib/core/bytes.ts';
 import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
 import { MAX_PEERS } from '../../lib/core/limits.ts';
@@ -475,7 +474,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #getOrCreateOrigin(name: PeerName): OriginRecords {
-    return getOrInsert(this.#origins, name, () => ({
+    return this.#origins.getOrInsertComputed(name, () => ({
       publicKey: this.#keyOf(name) ?? null,
       isAdmin: this.#isAdmin(name),
       slots: new Map(),
@@ -617,16 +616,17 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   }
 
   #rateLimiterFor(sender: PeerName, nowMs: number): TokenBucket {
-    return getOrInsert<PeerName, TokenBucket>(
-      this.#signatureLimiters,
-      sender,
-      () => new TokenBucket(SIGNATURE_CHECK_RATE, nowMs),
-    );
+    let limiter = this.#signatureLimiters.get(sender);
+    if (limiter === undefined) {
+      limiter = new TokenBucket(SIGNATURE_CHECK_RATE, nowMs);
+      this.#signatureLimiters.set(sender, limiter);
+    }
+    return limiter;
   }
 
   #enqueue(waiting: UnverifiedRecord): void {
     const { record } = waiting;
-    const id = `${computeRecordDigest(record)} ${toHex(record.signature ?? ALL_ZERO_HOST_KEY)}`;
+    const id = `${computeRecordDigest(record)} ${(record.signature ?? ALL_ZERO_HOST_KEY).toHex()}`;
     if (this.#unverifiedRecords.has(id)) return;
     this.#unverifiedRecords.set(id, waiting);
     this.#unverifiedBytes += sizeOfRecord(record);

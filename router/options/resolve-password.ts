@@ -4,7 +4,7 @@
  * taken for a new password.
  */
 import type { KnownPasswords } from '../../lib/api/join/io/join-files.ts';
-import { encodeUtf8, toHex } from '../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
 import { SigningKey } from '../../lib/core/crypto/host-key.ts';
 import {
   isGeneratedPassword,
@@ -40,8 +40,8 @@ function isPartialCopy(text: string, stored: string | null): boolean {
 function compareKeys(text: string, known: KnownPasswords): 'known' | 'mistyped' | 'new' {
   if (known.caKeys.length === 0) return 'new';
   const { caSeed, psk } = parseNetworkPassword(encodeUtf8(text));
-  if (!known.caKeys.includes(toHex(new SigningKey(caSeed).publicKey))) return 'new';
-  return toHex(psk) === known.psk ? 'known' : 'mistyped';
+  if (!known.caKeys.includes(new SigningKey(caSeed).publicKey.toHex())) return 'new';
+  return psk.toHex() === known.psk ? 'known' : 'mistyped';
 }
 
 /** Resolves a password. One that this host already uses keeps its key, whatever it contains. */

@@ -10,7 +10,6 @@ import type {
   PeerStatusReport,
   RouterStatusReport,
 } from '../../lib/api/status-report.ts';
-import { getOrInsert } from '../../lib/core/caches.ts';
 import { formatMac } from '../../lib/core/mac.ts';
 import {
   formatPeerName,
@@ -173,7 +172,8 @@ function unicastRoutes(mesh: MeshStatus) {
  */
 function broadcastRoutes(mesh: MeshStatus) {
   const texts = new Map<PeerName, string>();
-  const textOf = (name: PeerName): string => getOrInsert(texts, name, () => formatPeerName(name));
+  const textOf = (name: PeerName): string =>
+    texts.getOrInsertComputed(name, () => formatPeerName(name));
   return mesh.routes.broadcast.map((route) => ({
     source: textOf(route.source),
     via: route.via.map(textOf),

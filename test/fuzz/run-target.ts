@@ -76,7 +76,7 @@ async function work(job: FuzzJob): Promise<FuzzResult> {
       }
     } catch (error) {
       const text = error instanceof Error ? (error.stack ?? error.message) : String(error);
-      const crash = { seed, error: text, hex: Buffer.from(input).toString('hex') };
+      const crash = { seed, error: text, hex: input.toHex() };
       return { inputs: count + 1, slowestMs, slowestSeed, memory, crash };
     }
     if ((count + 1) % sampleEvery === 0) memory.push(liveBytes());

@@ -1,5 +1,5 @@
 /** Fuzzes gob decoding, control messages, handshakes and the session state machine. */
-import { ByteReader, concatBytes, encodeUtf8, fromHex } from '../../lib/core/bytes.ts';
+import { ByteReader, concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
 import type { X25519KeyPair } from '../../lib/core/crypto/nacl.ts';
 import { NOISE_KK_PATTERN, NOISE_XX_PATTERN, NoiseHandshake } from '../../lib/core/crypto/noise.ts';
 import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
@@ -113,7 +113,7 @@ const sessionTargets = (['outbound', 'inbound'] as const).map((side): FuzzTarget
   return {
     name: `session, ${side} end`,
     seeds: handshakes.cases.map((item) =>
-      concatBytes(Uint8Array.of(255), fromHex(item[other].writes_hex.join(''))),
+      concatBytes(Uint8Array.of(255), Uint8Array.fromHex(item[other].writes_hex.join(''))),
     ),
     // Mutated input cannot produce a valid encrypted session, but it does exercise the plaintext
     // key exchange.
@@ -204,19 +204,21 @@ const claim = { name: 1 as PeerName, uid: 2n ** 63n, namePriorityMs: 1000 };
 export const targets: FuzzTarget[] = [
   {
     name: 'gob',
-    seeds: [...gobCases.cases, ...gobCases.decoding_attempts].map((item) => fromHex(item.hex)),
+    seeds: [...gobCases.cases, ...gobCases.decoding_attempts].map((item) =>
+      Uint8Array.fromHex(item.hex),
+    ),
     run: decodeWithEverySchema,
   },
   {
     name: 'control message',
-    seeds: messages.cases.map((item) => fromHex(item.hex)),
+    seeds: messages.cases.map((item) => Uint8Array.fromHex(item.hex)),
     run: decodeMessage,
   },
   {
     name: 'feature map',
     seeds: gobCases.cases
       .filter((item) => item.hex.startsWith('0eff8104'))
-      .map((item) => fromHex(item.hex)),
+      .map((item) => Uint8Array.fromHex(item.hex)),
     run: (input) => ignoreExpectedErrors(() => parseFeatures(decodeFeatures(input))),
   },
   {

@@ -12,7 +12,6 @@ import {
 } from '../../features/multicast/group-subscriptions.ts';
 import { LocalMulticastListenerTable } from '../../features/multicast/local-listeners.ts';
 import { MulticastTable } from '../../features/multicast/multicast-table.ts';
-import { fromHex } from '../../lib/core/bytes.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
 import type { Mac } from '../../lib/core/mac.ts';
 import {
@@ -38,7 +37,7 @@ const frames: FuzzTarget = {
     `${IPV4}e8f90000000104000000ef010203`,
     `${IPV4}0000000000030100000100ef0101010a00000106010001ef0101020a00000111111111`,
     `${IPV6}04000000ff15000000000000000000000000004203000000ff1500000000000000000001ffed2713`,
-  ].map(fromHex),
+  ].map((hex) => Uint8Array.fromHex(hex)),
   run(input) {
     const frame = parseFrame(new Frame(), input, 0, input.length);
     if (classifyMulticastFrame(frame) !== MulticastFrameKind.report) return;

@@ -12,7 +12,7 @@ import {
   VnetHeaderOffset,
 } from '../../fastdp/io/offload/vnet-header.ts';
 import { readU16, WIRE_PEER_NAME_BYTES, writeU48 } from '../../fastdp/packet/datagram-layout.ts';
-import { ByteWriter, fromHex } from '../../lib/core/bytes.ts';
+import { ByteWriter } from '../../lib/core/bytes.ts';
 import { MAX_BATCH_DATAGRAMS } from '../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
@@ -41,7 +41,7 @@ const MAX_RECORDS_BYTES = MAX_UDP_PAYLOAD_BYTES - 32;
 /** The largest frame that fits in a datagram once it is sealed and has a record header. */
 const MAX_SEALED_FRAME_BYTES = MAX_RECORDS_BYTES - 50;
 const BATCH_HEADER_BYTES = 4;
-const SEALED_HEADER = fromHex('02574e00000002574e00010088b5000000000001');
+const SEALED_HEADER = Uint8Array.fromHex('02574e00000002574e00010088b5000000000001');
 
 const concat = (...parts: Uint8Array[]): Uint8Array => new Uint8Array(Buffer.concat(parts));
 
@@ -55,11 +55,11 @@ function between(source: PeerName, destination: PeerName, frame: Uint8Array): Ui
 
 const vectors = loadVectors<Vectors>('sleeve.json');
 const frames = [
-  ...vectors.classification.map(({ frame_hex }) => fromHex(frame_hex)),
+  ...vectors.classification.map(({ frame_hex }) => Uint8Array.fromHex(frame_hex)),
   ...vectors.icmp_frag_needed.map((each) => Buffer.from(each.offending_frame_base64, 'base64')),
   ...vectors.fragmentation.map(({ frame_base64 }) => Buffer.from(frame_base64, 'base64')),
   // A resend request.
-  fromHex(`${'00'.repeat(14)}574e53010000003c02000000000201`),
+  Uint8Array.fromHex(`${'00'.repeat(14)}574e53010000003c02000000000201`),
 ].map((frame) => concat(frame));
 const PROTOCOLS = [{}, { udp: true }, { ipv6: true }, { ipv6: true, udp: true }];
 
@@ -105,7 +105,9 @@ function gsoFrame(protocol: Partial<IpFrameSpec>, to: PeerName, bytes: number, s
 
 const batchSeeds = [
   ...vectors.packets.flatMap(({ encrypted, packet_hex: hex }) =>
-    encrypted || hex === undefined ? [] : encodeBatch([fromHex(hex).slice(WIRE_PEER_NAME_BYTES)]),
+    encrypted || hex === undefined
+      ? []
+      : encodeBatch([Uint8Array.fromHex(hex).slice(WIRE_PEER_NAME_BYTES)]),
   ),
   ...frames.map((frame) => encodeBatch([frameRecord(BEHIND, LOCAL, frame)])),
   ...[LOCAL, FAR].flatMap((to) => [
@@ -179,7 +181,7 @@ const wholeFrameSeeds = [LOCAL, 0x0200_0000_0099 as PeerName].flatMap((to) =>
 const wrappedGsoSeeds = PROTOCOLS.flatMap((protocol) =>
   [LOCAL, 0x0200_0000_0099 as PeerName].map((to) => {
     const frame = buildIpFrame({ ...protocol, payload: new Uint8Array(3000) }).bytes;
-    return concat(fromHex(`${'00'.repeat(14)}574e470103e8`), between(BEHIND, to, frame));
+    return concat(Uint8Array.fromHex(`${'00'.repeat(14)}574e470103e8`), between(BEHIND, to, frame));
   }),
 );
 

@@ -7,7 +7,6 @@ import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { toHex } from '../../lib/core/bytes.ts';
 import { projectRoot } from './vectors.ts';
 
 /** Byte strings longer than this are shown as a length and a digest. */
@@ -15,7 +14,7 @@ const SHOWN_BYTES = 28;
 const CONTEXT_LINES = 4;
 
 export function showBytes(bytes: Uint8Array): string {
-  if (bytes.length <= SHOWN_BYTES) return toHex(bytes);
+  if (bytes.length <= SHOWN_BYTES) return bytes.toHex();
   const digest = createHash('sha256').update(bytes).digest('hex').slice(0, 8);
   return `${bytes.length}:${digest}`;
 }

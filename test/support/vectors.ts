@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { toHex } from '../../lib/core/bytes.ts';
 
 export const projectRoot = join(import.meta.dirname, '../..');
 
@@ -16,7 +15,7 @@ export function loadVectors<T>(file: string): T {
  * strings.
  */
 export function asJson(value: unknown): unknown {
-  if (value instanceof Uint8Array) return toHex(value);
+  if (value instanceof Uint8Array) return value.toHex();
   if (typeof value === 'bigint') return `${value}`;
   if (value instanceof Map || value instanceof Set) return [...value].map(asJson);
   if (Array.isArray(value)) return value.map(asJson);

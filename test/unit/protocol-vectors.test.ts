@@ -33,7 +33,7 @@ import {
   runJoinResponder,
 } from '../../lib/api/join/exchange.ts';
 import { formatJoinToken } from '../../lib/api/join/token.ts';
-import { ByteWriter, concatBytes, encodeUtf8, fromHex, toHex } from '../../lib/core/bytes.ts';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../../lib/core/bytes.ts';
 import type { Clock } from '../../lib/core/clock.ts';
 import { computeHostId, HostKey, isSignedBy, SigningKey } from '../../lib/core/crypto/host-key.ts';
 import { parseNetworkPassword } from '../../lib/core/crypto/network-password.ts';
@@ -82,12 +82,12 @@ const ciphers = {
   aegis: loadAndTestAegisBackend(),
 };
 
-const keyOf = ({ seed }: Input): HostKey => new HostKey(fromHex(seed));
+const keyOf = ({ seed }: Input): HostKey => new HostKey(Uint8Array.fromHex(seed));
 const passwordOf = ({ password }: Input) => parseNetworkPassword(encodeUtf8(password));
 
 /** Returns a fake random source that yields the given hex strings in order. */
 function scriptedRandom(numbers: readonly string[], id = '0'): Random {
-  const left = numbers.map(fromHex);
+  const left = numbers.map((hex) => Uint8Array.fromHex(hex));
   return {
     bytes: (count) => {
       assert.equal(left[0]?.length, count, 'random bytes were drawn in an unexpected order');
@@ -142,7 +142,7 @@ function session(input: Input): object {
       }
     }
   };
-  const message = fromHex(input.message);
+  const message = Uint8Array.fromHex(input.message);
   const sendMessage = (): void => {
     for (const { rig } of ends) {
       rig.connection.send(message[0] as number, message.subarray(1));
@@ -203,7 +203,7 @@ function trustEntryOf(entry: Input): trust.TrustEntry {
   if (type === 'revocation') {
     return { type, name, keyId: entry.key_id, reason: entry.reason, author };
   }
-  const publicKey = fromHex(entry.host_key);
+  const publicKey = Uint8Array.fromHex(entry.host_key);
   return { type, name, publicKey, isAdmin: entry.admin, tokenId: entry.token_id, author };
 }
 
@@ -304,8 +304,9 @@ function datagram(input: Input): object {
   const receiver = parsePeerName(input.receiver);
   const { cipher, epoch, counter } = input;
   const direction = { cipher, connectionUid: BigInt(input.connection_uid), sender, receiver };
-  const keys = () => deriveEpochKeys({ ...direction, lane: 0 }, epoch, fromHex(input.session_key));
-  const frame = fromHex(input.frame);
+  const keys = () =>
+    deriveEpochKeys({ ...direction, lane: 0 }, epoch, Uint8Array.fromHex(input.session_key));
+  const frame = Uint8Array.fromHex(input.frame);
   const plain = new Uint8Array(16 + 14 + frame.length + 16);
   writeU48(plain, 0, sender);
   const source = parsePeerName(input.source);
@@ -324,8 +325,8 @@ function datagram(input: Input): object {
 
 function pieces({ lane, number, piece_size: pieceBytes, ...input }: Input): object {
   const [sender, receiver] = [parsePeerName(input.sender), parsePeerName(input.receiver)];
-  const alias = derivePieceAlias({ sender, receiver, lane }, fromHex(input.session_key));
-  const whole = fromHex(input.datagram);
+  const alias = derivePieceAlias({ sender, receiver, lane }, Uint8Array.fromHex(input.session_key));
+  const whole = Uint8Array.fromHex(input.datagram);
   const buffer = new Uint8Array(whole.length + pieceOverheadBytes(whole.length, pieceBytes));
   buffer.set(whole, PIECE_HEADER_BYTES);
   cutIntoPieces(buffer, 0, whole.length, pieceBytes, alias, number);
@@ -377,7 +378,7 @@ function stream({ data }: Input): object {
   const { a, b, datagrams } = openStream();
   const [hello] = datagrams as [Uint8Array];
   assert.ok(Buffer.from(hello).equals(a.sign(hello.subarray(6, -16))));
-  a.port.write(a.connId, fromHex(data), 0);
+  a.port.write(a.connId, Uint8Array.fromHex(data), 0);
   a.port.close(a.connId, true, 0);
   return { datagrams: [...datagrams, ...exchange(a, b)] };
 }
@@ -386,10 +387,10 @@ function sealedFrame({ cipher, epoch, pair_key, source, destination, frame }: In
   const end = (local: string, remote: string): PairKeyring => {
     const names = { localPeer: parsePeerName(local), remotePeer: parsePeerName(remote) };
     const keys = new PairKeyring(names, ciphers);
-    keys.install({ cipher, epoch, key: fromHex(pair_key), isReady: true }, 0);
+    keys.install({ cipher, epoch, key: Uint8Array.fromHex(pair_key), isReady: true }, 0);
     return keys;
   };
-  const sealed = concatBytes(new Uint8Array(20), fromHex(frame), new Uint8Array(16));
+  const sealed = concatBytes(new Uint8Array(20), Uint8Array.fromHex(frame), new Uint8Array(16));
   end(source, destination).seal(sealed, 0, frame.length / 2);
   assert.equal(end(destination, source).open(sealed.slice(), 0, sealed.length, 0), DropReason.none);
   return { sealed };
@@ -402,8 +403,8 @@ function joining(input: Input): object {
   const identity = identityOf(router);
   const members = membershipOf(input, identity);
   const token = {
-    id: fromHex(tokenId),
-    secret: fromHex(input.token_secret),
+    id: Uint8Array.fromHex(tokenId),
+    secret: Uint8Array.fromHex(input.token_secret),
     issuer: computeHostId(identity.name, identity.hostKey.publicKey),
   };
   const joiner = { ...identityOf(host), runningNetwork: host.running ? members : undefined };
@@ -460,7 +461,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   '5.3 snapshot': snapshot,
   '5.4 membership messages': membershipMessages,
   '6.1 gossip': ({ channel, source, destination, payload }) => {
-    const common = { channel, source: parsePeerName(source), payload: fromHex(payload) };
+    const common = { channel, source: parsePeerName(source), payload: Uint8Array.fromHex(payload) };
     const [tag, message] = destination
       ? [
           CONTROL_TAG.gossipUnicast,
@@ -477,7 +478,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
       ...rest,
       origin: parsePeerName(origin),
       recordType: type,
-      content: fromHex(content),
+      content: Uint8Array.fromHex(content),
     };
     const record = { ...unsigned, signature: records.signRecord(keyOf({ seed }), unsigned) };
     assert.ok(records.isRecordSignedBy(keyOf({ seed }).publicKey, record, isSignedBy));
@@ -497,7 +498,8 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
     return { [records.HOST_RECORD_TYPE.names]: content.bytes };
   },
   '8.2 groups': ({ uid, groups, reason }) => {
-    const read = (hex: string) => readMulticastGroup(fromHex(hex), 0, hex.length === 8 ? 4 : 6);
+    const read = (hex: string) =>
+      readMulticastGroup(Uint8Array.fromHex(hex), 0, hex.length === 8 ? 4 : 6);
     const subscriptions = { uid: BigInt(uid), subscription: reason ?? new Set(groups.map(read)) };
     return {
       [records.HOST_RECORD_TYPE.groups]: roundTrip(
@@ -540,7 +542,7 @@ const FORMATS: Readonly<Record<string, (input: Input) => object>> = {
   },
   '12 join': joining,
   '13 announcement': ({ psk, name, port, time }) => {
-    const key = lan.deriveLanAnnouncementKey(fromHex(psk));
+    const key = lan.deriveLanAnnouncementKey(Uint8Array.fromHex(psk));
     return roundTrip(
       { name: parsePeerName(name), port, atMs: time },
       (announcement) => lan.encodeLanAnnouncement(announcement, key),
@@ -570,7 +572,7 @@ for (const [format, make] of Object.entries(FORMATS)) {
 
 test('a trust record with an unknown entry and an extended entry is stored unchanged', () => {
   const [{ input, output }] = vectors['5.1 trust record'] as Input;
-  const known = trust.decodeTrustRecord(fromHex(output.record));
+  const known = trust.decodeTrustRecord(Uint8Array.fromHex(output.record));
   const header = known.bytes.subarray(0, 39);
   const entryType = known.bytes[39] as number;
   const content = concatBytes(known.bytes.subarray(42, -64), encodeUtf8('more'));
@@ -579,7 +581,7 @@ test('a trust record with an unknown entry and an extended entry is stored uncha
   const bytes = concatBytes(unsigned, caKeyOf(input).sign('weave-net 3 trust record', unsigned));
   const [stored] = membershipOf(input).receive([trust.decodeTrustRecord(bytes)], 'gossip').added;
   assert.deepEqual(stored?.entries, [
-    { ...known.entries[0], unknown: { flags: 0, extension: toHex(encodeUtf8('more')) } },
+    { ...known.entries[0], unknown: { flags: 0, extension: encodeUtf8('more').toHex() } },
   ]);
   assert.deepEqual([stored?.unknownEntryCount, stored?.bytes], [1, bytes]);
 });

@@ -24,7 +24,7 @@ import { decodePublicationMessage } from '../../features/publications/publicatio
 import { decodeVerdicts } from '../../features/publications/verdict-board.ts';
 import { decodeIpamState, decodeIpamUnicast } from '../../ipam/peers/message-codec.ts';
 import { RTT_ENCODING } from '../../lib/api/network-overview.ts';
-import { ByteReader, fromHex } from '../../lib/core/bytes.ts';
+import { ByteReader } from '../../lib/core/bytes.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import {
@@ -264,7 +264,12 @@ test('every control message, gossip channel and record type has a fixture', () =
 
 for (const fixture of fixtures) {
   test(`the released messages of "${fixture.kind}" keep their meaning`, () => {
-    const meaning = asJson(interpret(fixture.kind, fixture.messages.map(fromHex)));
+    const meaning = asJson(
+      interpret(
+        fixture.kind,
+        fixture.messages.map((hex) => Uint8Array.fromHex(hex)),
+      ),
+    );
     if (fixture.meaning === undefined && process.env['UPDATE_GOLDEN'] !== undefined) {
       fixture.meaning = meaning;
       const lines = fixtures.map((each) => JSON.stringify(each));

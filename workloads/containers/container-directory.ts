@@ -12,8 +12,6 @@ import {
   decodeUtf8,
   encodeUtf8,
   equalBytes,
-  fromHex,
-  toHex,
 } from '../../lib/core/bytes.ts';
 import type { ComposeReplica } from '../../lib/core/compose-labels.ts';
 import {
@@ -202,7 +200,7 @@ const isReady = ({ health }: Pick<ContainerSummary, 'health'>): boolean =>
 export function encodeContainerSummaries(summaries: readonly ContainerSummary[]): Uint8Array {
   const writer = new ByteWriter();
   for (const { id, name, replica, health, cidrs } of summaries) {
-    writer.bytes(fromHex(id)).u8(CONTAINER_HEALTH_STATES.indexOf(health));
+    writer.bytes(Uint8Array.fromHex(id)).u8(CONTAINER_HEALTH_STATES.indexOf(health));
     writer.u32be(Math.max(0, Math.min(replica?.number ?? 0, MAX_REPLICA_NUMBER)));
     for (const text of [name, replica?.project ?? '', replica?.service ?? '']) {
       const bytes = encodeUtf8(toSafeWord(text, MAX_TEXT_CHARS));
@@ -223,7 +221,7 @@ export function decodeContainerSummaries(content: Uint8Array): ContainerSummary[
   while (reader.remainingBytes > 0) {
     if (summaries.length === MAX_SUMMARIES_PER_RECORD)
       throw new DecodeError('record-invalid', 'record lists too many containers');
-    const id = toHex(reader.bytes(ID_BYTES));
+    const id = reader.bytes(ID_BYTES).toHex();
     const health = CONTAINER_HEALTH_STATES[reader.u8()] ?? 'unhealthy';
     const number = reader.u32be() || null;
     const [name, project, service] = [text(), text(), text()];

@@ -3,7 +3,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import type { AddressGuardTable } from '../../../fastdp/address-guard.ts';
-import { getOrInsert } from '../../../lib/core/caches.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import {
   coversSubject,
@@ -240,7 +239,7 @@ export class GrantService {
   #listSubjectGroups(): GuardedGroup[] {
     const cidrsBySubject = new Map<string, Map<string, Cidr>>();
     const add = (subject: string, cidr: Cidr): void =>
-      void getOrInsert(cidrsBySubject, subject, () => new Map()).set(formatCidr(cidr), cidr);
+      void cidrsBySubject.getOrInsertComputed(subject, () => new Map()).set(formatCidr(cidr), cidr);
     for (const { subject, address } of this.#names?.addresses ?? [])
       add(subject, toHostCidr(address));
     for (const claim of this.#context.docker?.directory.claims ?? [])

@@ -13,7 +13,7 @@ import { isAddressRecord } from '../../../dns/name-entry.ts';
 import type { DnsNameTable } from '../../../dns/name-table.ts';
 import { toReverseLookupName } from '../../../dns/record-data.ts';
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
-import { getOrInsert, memoise } from '../../../lib/core/caches.ts';
+import { memoise } from '../../../lib/core/caches.ts';
 import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import {
   type Cidr,
@@ -282,7 +282,7 @@ export class RuleEvaluator {
 
   #lookUp(name: string, includesSaved: boolean): readonly DnsNameEntry[] {
     const { table, domain } = this.#names;
-    const { visible, all } = getOrInsert(this.#records, name, () => {
+    const { visible, all } = this.#records.getOrInsertComputed(name, () => {
       const published = [...table.lookUpWithHidden(`${name}.${domain}`)];
       const visible = published.filter((entry) => table.guard?.allows(entry) ?? true);
       // A local workload stays protected even if its name has been certified for a host.
@@ -325,8 +325,7 @@ export class RuleEvaluator {
    * chose for themselves are ignored.
    */
   trustedAddresses(name: string): ReadonlySet<Ip> {
-    return getOrInsert(
-      this.#trustedAddresses,
+    return this.#trustedAddresses.getOrInsertComputed(
       name,
       () =>
         new Set(
@@ -487,7 +486,7 @@ export class RuleEvaluator {
 
 function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
   const groups = new Map<K, V[]>();
-  for (const [key, value] of pairs) getOrInsert(groups, key, () => []).push(value);
+  for (const [key, value] of pairs) groups.getOrInsert(key, []).push(value);
   return groups;
 }
 

@@ -39,7 +39,6 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.ts';
-import { getOrInsert } from '../../../lib/core/caches.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
@@ -294,7 +293,7 @@ const matchNetwork = (network: Cidr): string =>
  */
 function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): NftChains {
   const rulesByTarget = new Map<string, AllowRule[]>();
-  for (const rule of evaluator.rules) getOrInsert(rulesByTarget, rule.to, () => []).push(rule);
+  for (const rule of evaluator.rules) rulesByTarget.getOrInsert(rule.to, []).push(rule);
   const allowChains = evaluator.targets.map((to) => {
     const rules = (evaluator.deniesAll ? [] : (rulesByTarget.get(to) ?? []))
       .flatMap((rule) => compile(rule, evaluator))

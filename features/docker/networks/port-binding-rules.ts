@@ -164,7 +164,7 @@ function buildPortRules({ mac, ipv4, ipv6 }: PortAddresses): string[] {
 
 function buildIpv6Rules(addresses: readonly Ip[]): string[] {
   const hasOtherTarget = addresses
-    .map((address) => `@th,64,128 != 0x${Buffer.from(ipBytes(address)).toString('hex')}`)
+    .map((address) => `@th,64,128 != 0x${ipBytes(address).toHex()}`)
     .join(' ');
   return [
     `ether type != ip6 ${drop('forged')}`,

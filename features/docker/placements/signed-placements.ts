@@ -6,7 +6,6 @@
  * Only the highest revision of a project counts. Otherwise, two admins that moved a database
  * concurrently would leave it on both hosts. Source: spec/protocol.md 5.2.
  */
-import { getOrInsert } from '../../../lib/core/caches.ts';
 import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { hostHolder } from '../../../mesh/members/grants.ts';
 import type { NetworkMembership, PolicyChange } from '../../../mesh/members/network-membership.ts';
@@ -38,10 +37,10 @@ export function readSignedPlacements(members: Members): Map<string, ServicesByHo
   const placements = new Map<string, Map<PeerName, string[]>>();
   for (const { project, revision, holder, peer, service } of active) {
     if (revision !== newest.get(project)) continue;
-    const placement = getOrInsert(placements, project, () => new Map());
+    const placement = placements.getOrInsertComputed(project, () => new Map());
     const host = parsePeerName(peer);
     if (holderOf(members, host) === holder)
-      getOrInsert(placement, host, (): string[] => []).push(...(service ? [service] : []));
+      placement.getOrInsert(host, []).push(...(service ? [service] : []));
   }
   return placements;
 }

@@ -7,7 +7,6 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
-import { getOrInsert } from '../../../lib/core/caches.ts';
 import { type Ip, ipFamily, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
@@ -30,7 +29,7 @@ export function groupByAddress<Node extends Pick<RoutedNode, 'internalIps' | 'an
   const groups = new Map<Ip, (readonly [string, Node])[]>();
   for (const [name, node] of nodes) {
     for (const ip of new Set([...node.internalIps, ...node.announcedIps]))
-      getOrInsert(groups, ip, () => []).push([name, node]);
+      groups.getOrInsert(ip, []).push([name, node]);
   }
   return groups;
 }

@@ -8,7 +8,7 @@
  */
 
 import { createHmac } from 'node:crypto';
-import { concatBytes, equalBytes, toHex } from '../../core/bytes.ts';
+import { concatBytes, equalBytes } from '../../core/bytes.ts';
 import { HOST_ID_BYTES } from '../../core/crypto/sizes.ts';
 import { type PeerName, peerNameFromBytes, peerNameToBytes } from '../../core/peer-name.ts';
 import type { JoinStanding, JoinTokenReply } from './join-endpoints.ts';
@@ -99,8 +99,8 @@ export function compareTokenWithMembership(
 ): 'held' | 'demotion' | 'permanent' | 'needed' {
   const isFor = (wanted: Role): boolean =>
     caKeys.some((caKey) => equalBytes(token.id, deriveTokenId(token.secret, caKey, wanted)));
-  const isNewReplacement = token.replaces !== undefined && lastJoin?.tokenId !== toHex(token.id);
-  if (role === null || isNewReplacement || toHex(token.issuer) === hostId) return 'needed';
+  const isNewReplacement = token.replaces !== undefined && lastJoin?.tokenId !== token.id.toHex();
+  if (role === null || isNewReplacement || token.issuer.toHex() === hostId) return 'needed';
   if (role === 'worker' && !isEphemeral && isFor('ephemeral')) return 'permanent';
   // An ordinary token makes an ephemeral worker permanent.
   const isForWorker = isFor('ephemeral') || (!isEphemeral && isFor('worker'));

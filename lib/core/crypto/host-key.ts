@@ -17,7 +17,7 @@ import {
   sign,
   verify,
 } from 'node:crypto';
-import { ByteWriter, concatBytes, encodeUtf8, fromHex } from '../bytes.ts';
+import { ByteWriter, concatBytes, encodeUtf8 } from '../bytes.ts';
 import type { PeerName } from '../peer-name.ts';
 import { X25519KeyPair } from './nacl.ts';
 import { HOST_ID_BYTES } from './sizes.ts';
@@ -159,7 +159,7 @@ export const extractX25519PublicKey = (publicKey: Uint8Array): Uint8Array =>
 export function computeHostId(name: PeerName, publicKey: Uint8Array): Uint8Array {
   const head = new ByteWriter(6).u48be(name).finish();
   const digest = hash('sha256', Buffer.concat([ID_LABEL, head, publicKey]));
-  return fromHex(digest.slice(0, 2 * HOST_ID_BYTES));
+  return Uint8Array.fromHex(digest.slice(0, 2 * HOST_ID_BYTES));
 }
 
 /**

@@ -6,7 +6,6 @@
  */
 
 import { decodeUtf8 } from '../bytes.ts';
-import { getOrInsert } from '../caches.ts';
 import { DecodeError } from '../errors.ts';
 import { GobEncoder } from './encoder.ts';
 import { BUILTIN_TYPE_IDS, createIntegerRangeError, GobReader } from './reader.ts';
@@ -57,8 +56,8 @@ export class GobMessageDecoder {
   }
 
   #readerFor(node: SchemaNode, id: number): Read {
-    const byId = getOrInsert(this.#readers, node, () => new Map());
-    return getOrInsert(byId, id, () => this.#compile(node, id));
+    const byId = this.#readers.getOrInsertComputed(node, () => new Map());
+    return byId.getOrInsertComputed(id, () => this.#compile(node, id));
   }
 
   #compile(node: SchemaNode, id: number): Read {

@@ -3,7 +3,7 @@
  * member. On x86-64, one check takes 60 µs with native libsodium, and 145 µs with either
  * node:crypto or libsodium's WebAssembly build.
  */
-import { encodeUtf8, fromHex } from '../../core/bytes.ts';
+import { encodeUtf8 } from '../../core/bytes.ts';
 import { type Ed25519Backend, verifyEd25519WithOpenSsl } from '../../core/crypto/host-key.ts';
 
 /**
@@ -41,7 +41,7 @@ export async function loadEd25519Backend(load = loadSodiumNativeEd25519): Promis
 function passesSelfTest(backend: Ed25519Backend): boolean {
   const { publicKey, valid, unreduced, cofactored } = SELF_TEST;
   const accepts = (signature: string): boolean =>
-    backend(fromHex(signature), encodeUtf8('test'), fromHex(publicKey));
+    backend(Uint8Array.fromHex(signature), encodeUtf8('test'), Uint8Array.fromHex(publicKey));
   return accepts(valid) && !accepts(unreduced) && !accepts(cofactored);
 }
 

@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import type { TestContext } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import {
   formatNetworkPassword,
@@ -112,7 +112,7 @@ e2e('rotations go through the Secret, and an outside worker survives them', [], 
   const { psk, caSeed } = parseNetworkPassword(encodeUtf8(second));
   const third = formatNetworkPassword(psk, new Uint8Array(32).fill(3));
   putSecret(api, third, {
-    previousCaKey: toHex(new SigningKey(caSeed).publicKey),
+    previousCaKey: new SigningKey(caSeed).publicKey.toHex(),
     removedPeers: [],
   });
   await waitFor('the interrupted rotation to complete', LIMIT_MS, () =>

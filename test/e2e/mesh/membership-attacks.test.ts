@@ -13,7 +13,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { encodeDnsNameEntries } from '../../../dns/name-replicator.ts';
-import { ByteWriter, encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { ByteWriter, encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import {
   generateNetworkPassword,
@@ -234,7 +234,7 @@ function forgeSnapshot(
  */
 function forgeTakeovers(attacker: Attacker, current: string): TrustRecord[] {
   return [attacker.signingKey, inventCaKey()].flatMap((next) => {
-    const link = signCaKeyLink(attacker.signingKey, toHex(next.publicKey));
+    const link = signCaKeyLink(attacker.signingKey, next.publicKey.toHex());
     return [
       forgeSnapshot(attacker, next, [link]),
       forgeSnapshot(attacker, next, [{ ...link, from: current }]),
@@ -321,7 +321,7 @@ e2e('a compromised admin cannot hide a host that it added from weave remove', []
   const password = passwordOf(h1);
   assert.notEqual(password, FIRST_PASSWORD);
   const { caSeed } = parseNetworkPassword(encodeUtf8(password));
-  const caKey = toHex(new SigningKey(caSeed).publicKey);
+  const caKey = new SigningKey(caSeed).publicKey.toHex();
 
   // The operator has overlooked the second machine, so it stays. It gets the snapshot, which
   // contains the new public CA key but no secret.
@@ -332,7 +332,7 @@ e2e('a compromised admin cannot hide a host that it added from weave remove', []
   );
   secondSession.announce(caKey, []);
   await secondSession.sync();
-  assert.ok(secondSession.hasReceived(fromHex(caKey)));
+  assert.ok(secondSession.hasReceived(Uint8Array.fromHex(caKey)));
   for (const secret of [caSeed, encodeUtf8(password)])
     assert.ok(!secondSession.hasReceived(secret));
   assert.match(await membersOf(h1), /7a:00:00:00:00:66.* worker/);
@@ -372,7 +372,7 @@ e2e(
     const { h1, h2, stolen, attacker } = await stealAdmin(lab);
     const second = inventIdentity('7a:00:00:00:00:66', 'second');
     const next = inventCaKey();
-    const link = signCaKeyLink(attacker.signingKey, toHex(next.publicKey));
+    const link = signCaKeyLink(attacker.signingKey, next.publicKey.toHex());
     const snapshot = forgeSnapshot(attacker, next, [link, attacker.certificate(second)]);
     const session = await attacker.present(h1);
     assert.equal(await session.outcome(), 'admitted');
@@ -462,7 +462,7 @@ e2e(
     const disk = Buffer.concat(files.map(({ name }) => readFileSync(join(stolen.folder, name))));
     assert.ok(disk.includes(attacker.state.psk));
     for (const secret of secrets) {
-      assert.ok(!disk.includes(Buffer.from(secret)) && !disk.includes(toHex(secret)));
+      assert.ok(!disk.includes(Buffer.from(secret)) && !disk.includes(secret.toHex()));
     }
 
     // The worker's certificate is valid only for its own name and key.

@@ -8,7 +8,7 @@
 import assert from 'node:assert/strict';
 import { cpSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { ByteWriter, toHex } from '../../../lib/core/bytes.ts';
+import { ByteWriter } from '../../../lib/core/bytes.ts';
 import { parsePeerName } from '../../../lib/core/peer-name.ts';
 import {
   encodeSignedRecords,
@@ -317,7 +317,7 @@ e2e(
     const [payload] = encodeSignedRecords([
       { ...page, version: MAX_RECORD_VERSION, content: hasLeft, signature: null },
     ]);
-    const argv = [process.execPath, AGENT, h1.address, 'records', toHex(payload as Uint8Array)];
+    const argv = [process.execPath, AGENT, h1.address, 'records', (payload as Uint8Array).toHex()];
     const { code, stderr } = await lab.exec(attacker.netns, argv, {
       env: { WEAVE_PASSWORD: PASSWORD },
     });

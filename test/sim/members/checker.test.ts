@@ -41,7 +41,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
       [
         'trust-store',
         '!this.isAuthentic(record)',
-        '!isTrustRecordSignedBy(fromHex(record.caKey), record, this.#isSigned)',
+        '!isTrustRecordSignedBy(Uint8Array.fromHex(record.caKey), record, this.#isSigned)',
       ],
     ],
   },

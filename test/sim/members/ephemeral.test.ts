@@ -1,7 +1,7 @@
 /** Tests that the membership state stays bounded while ephemeral hosts come and go. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { HOST_KEY_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
@@ -215,7 +215,7 @@ test('the work for a void record does not grow with the square of the stored one
   const { members } = world.launch(1);
   const caKey = new SigningKey(parseNetworkPassword(encodeUtf8(members.password() ?? '')).caSeed);
   const records = Array.from({ length: 101 }, () => {
-    const series = toHex(world.random.bytes(SERIES_BYTES));
+    const series = world.random.bytes(SERIES_BYTES).toHex();
     const entries = [{ type: 'void', series, first: 0, last: 0 }] as const;
     return signTrustRecord(caKey, { isSnapshot: false, author: members.name, entries });
   });

@@ -14,7 +14,7 @@ import {
   runJoinInitiator,
 } from '../../../lib/api/join/exchange.ts';
 import { parseJoinToken } from '../../../lib/api/join/token.ts';
-import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { concatBytes } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { JoinGrant } from '../../../mesh/members/membership-types.ts';
 import { memberContext } from '../../support/member-context.ts';
@@ -79,7 +79,7 @@ function start(t: TestContext) {
   /** Does what `RejoinService` does: redeems the token for a new key, and restarts the router. */
   const rejoin = ({ node, grant: stored }: Worker, formerKey = node.members.hostKey): Worker => {
     const hostKey = world.newKey();
-    const former = { hostKey: formerKey, certificate: fromHex(stored.certificate) };
+    const former = { hostKey: formerKey, certificate: Uint8Array.fromHex(stored.certificate) };
     const grant = redeem({ name: node.name, hostKey, runningNetwork: node.members, former });
     const restarted = world.reboot(node, { hostKey, grant });
     restarted.connect([issuer]);
@@ -90,7 +90,7 @@ function start(t: TestContext) {
     issuer.input(() => members.expire(members.list().filter(({ name }) => name === node.name)));
     world.run(10_000);
   };
-  return { world, issuer, other, tokenId: toHex(token.id), addWorker, rejoin, expire };
+  return { world, issuer, other, tokenId: token.id.toHex(), addWorker, rejoin, expire };
 }
 
 test('a fleet that was cut off from its admins returns with its names and addresses', (t) => {

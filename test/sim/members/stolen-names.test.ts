@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { GossipData, PartialGossipChannel } from '../../../mesh/gossip-channel.ts';
@@ -52,7 +52,7 @@ class Impersonator {
       entries: [{ type: 'certificate', name, publicKey, isAdmin: true, tokenId: null, author }],
     });
     // Every second record claims to be signed with the network's CA key.
-    if (author % 2 === 0) bytes.set(fromHex(this.victim.members?.caKey ?? ''));
+    if (author % 2 === 0) bytes.set(Uint8Array.fromHex(this.victim.members?.caKey ?? ''));
     this.#gossip('members', encodeTrustRecordList([decodeTrustRecord(bytes)]));
   }
 

@@ -8,7 +8,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
@@ -139,7 +139,7 @@ class Attack {
     return formerPasswords.flatMap((password) => {
       const former = new SigningKey(networkPassword(encodeUtf8(password)).caSeed);
       const record = signTrustRecord(former, { isSnapshot: false, author: name, entries });
-      const link = signCaKeyLink(former, toHex(next.publicKey));
+      const link = signCaKeyLink(former, next.publicKey.toHex());
       const snapshots = [link, { ...link, from: target.members.caKey }].map((signedLink) =>
         signTrustRecord(next, {
           isSnapshot: true,

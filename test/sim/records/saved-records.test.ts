@@ -1,7 +1,7 @@
 /** Checks which records of other hosts survive a restart, and that they do no harm. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import { type MemberNode, MembersWorld } from '../world/members-world.ts';
 import { SeededRandom } from '../world/seeded-random.ts';
@@ -42,7 +42,7 @@ test("only an offline host's containers and networks survive restarts", () => {
   const again = reboot(reboot(server, saved));
   world.run(MINUTE);
   assert.equal(read(again, home), 'db');
-  const restored = saved.map(fromHex).flatMap(decodeSignedRecords);
+  const restored = saved.map((hex) => Uint8Array.fromHex(hex)).flatMap(decodeSignedRecords);
   const kept = Object.entries(HOST_RECORD_TYPE).filter(([, type]) =>
     restored.some(({ recordType }) => recordType === type),
   );
@@ -106,7 +106,10 @@ test('a host with too many records is not saved, and displaces no other host', (
   const { admin, server, home } = start();
   for (let number = 0; number < 70; number++) publish(admin, 'x'.repeat(32_000), number);
   assert.equal(read(server, admin).length, 70 * 32_000);
-  const saved = server.mesh.listRecordsToSave().map(fromHex).flatMap(decodeSignedRecords);
+  const saved = server.mesh
+    .listRecordsToSave()
+    .map((hex) => Uint8Array.fromHex(hex))
+    .flatMap(decodeSignedRecords);
   assert.deepEqual(
     saved.map(({ origin }) => origin),
     [home.name],

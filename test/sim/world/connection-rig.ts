@@ -1,5 +1,5 @@
 /** Test harness that runs a `Connection` without sockets and records its actions. */
-import { concatBytes, fromHex } from '../../../lib/core/bytes.ts';
+import { concatBytes } from '../../../lib/core/bytes.ts';
 import { parsePeerName } from '../../../lib/core/peer-name.ts';
 import type { Random } from '../../../lib/core/random.ts';
 import {
@@ -69,7 +69,7 @@ export class ConnectionRig {
         extraFeatures: {},
         ...rest,
       },
-      { random: random ?? new ScriptedRandom(connectionId, fromHex(privateKey)) },
+      { random: random ?? new ScriptedRandom(connectionId, Uint8Array.fromHex(privateKey)) },
     );
   }
 

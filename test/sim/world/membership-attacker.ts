@@ -3,7 +3,7 @@
  * token and password that was ever removed, and forges or replays raw messages.
  */
 import assert from 'node:assert/strict';
-import { encodeUtf8, toHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import { parseNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
@@ -133,7 +133,7 @@ export class MembershipAttacker {
     const signer = (random.chance(0.7) && this.#caKeys.get(target.caKey)) || anyCaKey();
     const next = random.chance(0.3) ? anyCaKey() : this.#addCaKey(random.bytes(32));
     const link = (from: string): CaKeyLink => {
-      const forged = { ...signCaKeyLink(signer, toHex(next.publicKey)), from };
+      const forged = { ...signCaKeyLink(signer, next.publicKey.toHex()), from };
       this.#invariants.noteLink(forged);
       return forged;
     };
@@ -176,8 +176,8 @@ export class MembershipAttacker {
 
   #addCaKey(seed: Uint8Array): SigningKey {
     const key = new SigningKey(seed);
-    this.#caKeys.set(toHex(key.publicKey), key);
-    this.#invariants.stolenCaKeys.add(toHex(key.publicKey));
+    this.#caKeys.set(key.publicKey.toHex(), key);
+    this.#invariants.stolenCaKeys.add(key.publicKey.toHex());
     return key;
   }
 }

@@ -8,7 +8,7 @@ import type { Socket } from 'node:net';
 import { join } from 'node:path';
 import { StateFileName } from '../../../lib/api/host-resource-names.ts';
 import { readHostKey } from '../../../lib/api/join/io/host-key-file.ts';
-import { encodeUtf8, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import { CA_SEED_BYTES } from '../../../lib/core/crypto/network-password.ts';
 import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
@@ -59,7 +59,7 @@ export const inventCaKey = (): SigningKey => new SigningKey(systemRandom.bytes(C
 /** Returns a copy of a record that claims to be signed with another CA key, given in hex. */
 export function relabelRecord({ bytes }: TrustRecord, caKey: string): TrustRecord {
   const copy = bytes.slice();
-  copy.set(fromHex(caKey));
+  copy.set(Uint8Array.fromHex(caKey));
   return decodeTrustRecord(copy);
 }
 
@@ -81,9 +81,11 @@ export class Attacker {
     this.identity = { ...inventIdentity(host.name, host.nickname), hostKey };
     const file = readFileSync(`${dbPrefix}${StateFileName.members}`, 'utf8');
     this.state = (JSON.parse(file) as { state: StoredMembershipState }).state;
-    this.records = this.state.records.map((hex) => decodeTrustRecord(fromHex(hex)));
+    this.records = this.state.records.map((hex) => decodeTrustRecord(Uint8Array.fromHex(hex)));
     const { password } = this.state;
-    this.signingKey = password ? new SigningKey(fromHex(password.caSeed)) : inventCaKey();
+    this.signingKey = password
+      ? new SigningKey(Uint8Array.fromHex(password.caSeed))
+      : inventCaKey();
     this.#sockets = new NamespaceSockets(host.lab, host.netns, [], 'eth0');
   }
 
@@ -110,7 +112,7 @@ export class Attacker {
   async connect(target: Host, identity = this.identity): Promise<ForgedSession> {
     const session = this.#open(target, identity, {
       credentials: createHandshakeCredentials(identity.hostKey, {
-        psk: fromHex(this.state.psk),
+        psk: Uint8Array.fromHex(this.state.psk),
         text: null,
       }),
       minVersion: 3,
@@ -137,7 +139,7 @@ export class Attacker {
     identity: ForgedIdentity,
     password: string | null,
   ): ForgedSession {
-    const secrets = { psk: fromHex(this.state.psk), text: encodeUtf8(password ?? '') };
+    const secrets = { psk: Uint8Array.fromHex(this.state.psk), text: encodeUtf8(password ?? '') };
     return this.#open(target, identity, {
       credentials: password === null ? null : createHandshakeCredentials(identity.hostKey, secrets),
       minVersion: 2,
@@ -264,7 +266,7 @@ export class ForgedSession {
   /** Returns whether the router has sent these bytes, either raw or in hex. */
   hasReceived(bytes: Uint8Array): boolean {
     const all = Buffer.concat(this.payloads);
-    return all.includes(Buffer.from(bytes)) || all.includes(toHex(bytes));
+    return all.includes(Buffer.from(bytes)) || all.includes(bytes.toHex());
   }
 
   async close(): Promise<void> {

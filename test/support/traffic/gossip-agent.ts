@@ -4,7 +4,7 @@
  *   WEAVE_PASSWORD=… node gossip-agent.ts ADDRESS CHANNEL HEX
  */
 import { connect } from 'node:net';
-import { encodeUtf8, fromHex } from '../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../lib/sys/random.ts';
 import { CONTROL_TAG, encodeGossip } from '../../../mesh/control-message.ts';
@@ -41,7 +41,7 @@ function act(): void {
     connection.admit(0);
     connection.send(
       CONTROL_TAG.gossip,
-      encodeGossip({ channel, source: NAME, payload: fromHex(hex) }),
+      encodeGossip({ channel, source: NAME, payload: Uint8Array.fromHex(hex) }),
     );
     setTimeout(() => socket.end(), STAY_MS);
   }

@@ -1,7 +1,6 @@
 /** Types and decoding helpers for the sleeve test vectors in test/vectors/sleeve.json. */
 
 import { ReceivedDatagram } from '../../../fastdp/inbound/received-datagram.ts';
-import { fromHex } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { loadVectors } from '../../support/vectors.ts';
 
@@ -117,7 +116,7 @@ export function makeReceivedDatagram(
  * connection UID filled in for a heartbeat.
  */
 export function vectorFrameBytes(frame: VectorFrame): Uint8Array {
-  if (frame.frame_hex !== undefined) return fromHex(frame.frame_hex);
+  if (frame.frame_hex !== undefined) return Uint8Array.fromHex(frame.frame_hex);
   const bytes = new Uint8Array(frame.length);
   if (frame.connection_uid !== undefined) {
     new DataView(bytes.buffer).setBigUint64(14, BigInt(frame.connection_uid));

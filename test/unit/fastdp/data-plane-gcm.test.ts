@@ -6,7 +6,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SendKeys } from '../../../fastdp/keys/aead-keys.ts';
 import { readU16, writeU48 } from '../../../fastdp/packet/datagram-layout.ts';
-import { toHex } from '../../../lib/core/bytes.ts';
 import { PORT } from '../../sim/world/data-planes.ts';
 import { MAC_A, MAC_B } from '../../sim/world/frames.ts';
 import { type DataPlanePair, exchangeArp, NAME_A, pair, udp } from '../../sim/world/two-planes.ts';
@@ -148,6 +147,6 @@ test('the first AES-256-GCM datagrams of a connection match the expected bytes',
   const { a, b } = pair('aes-256-gcm');
   const [request] = a.datagrams.sent;
   const [reply] = b.datagrams.sent;
-  assert.equal(toHex(request?.bytes as Uint8Array), GOLDEN_REQUEST);
-  assert.equal(toHex(reply?.bytes as Uint8Array), GOLDEN_REPLY);
+  assert.equal(request?.bytes.toHex(), GOLDEN_REQUEST);
+  assert.equal(reply?.bytes.toHex(), GOLDEN_REPLY);
 });

@@ -1,5 +1,4 @@
 /** An AEAD wrapper that lets tests inspect the use of keys and nonces. */
-import { toHex } from '../../../lib/core/bytes.ts';
 import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.ts';
 
 /**
@@ -22,11 +21,11 @@ export class RecordingAead implements AeadFactory {
   }
 
   makeSealer(key: Uint8Array, salt: Uint8Array, context: Uint8Array) {
-    const name = toHex(key) + toHex(salt);
+    const name = key.toHex() + salt.toHex();
     const sealer = this.#inner.makeSealer(key, salt, context);
     this.#note(key, salt);
     const note = (buffer: Uint8Array, offset: number): void => {
-      this.nonces.push(name + toHex(buffer.subarray(offset, offset + 8)));
+      this.nonces.push(name + buffer.subarray(offset, offset + 8).toHex());
     };
     return {
       seal: (buffer: Uint8Array, offset: number, plaintextBytes: number) => {

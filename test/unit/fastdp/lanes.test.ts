@@ -6,7 +6,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MacTable } from '../../../fastdp/mac-table.ts';
 import { type ObservedMac, SharedMacTableReader } from '../../../fastdp/shared-mac-table-reader.ts';
-import { toHex } from '../../../lib/core/bytes.ts';
 import type { AeadFactory } from '../../../lib/core/crypto/datagram-ciphers.ts';
 import { MAX_LANES } from '../../../lib/core/limits.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
@@ -24,7 +23,7 @@ for (const cipher of ['aes-256-gcm', 'aegis-256', 'chacha20-poly1305'] as const)
     const watched: AeadFactory = {
       ...aead,
       makeSealer(key, salt, context) {
-        keys.push(toHex(key));
+        keys.push(key.toHex());
         return aead.makeSealer(key, salt, context);
       },
     };

@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DataPlane } from '../../../fastdp/data-plane.ts';
-import { fromHex, toHex } from '../../../lib/core/bytes.ts';
 import { parseIp } from '../../../lib/core/ip.ts';
 import { SocketAddress } from '../../../lib/core/socket-address.ts';
 import { aead, FakeDatagrams, FakeTap, plainSecretbox } from '../../sim/world/data-planes.ts';
@@ -49,7 +48,8 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
     remoteIp: ADDRESSES[there],
     remotePort: here === 'outbound' ? 6783 : null,
     cipher: transcript.session_key === undefined ? 'none' : 'nacl',
-    sessionKey: transcript.session_key === undefined ? null : fromHex(transcript.session_key),
+    sessionKey:
+      transcript.session_key === undefined ? null : Uint8Array.fromHex(transcript.session_key),
   });
   plane.confirm(1, 0);
   plane.setForwarding({
@@ -68,11 +68,11 @@ function run(transcript: Transcript, here: 'outbound' | 'inbound') {
     );
     // Large probes are recorded only as a hash. They can be skipped without affecting the replay.
     if (datagram.hex === undefined) continue;
-    const bytes = fromHex(datagram.hex);
+    const bytes = Uint8Array.fromHex(datagram.hex);
     plane.handleDatagram(bytes, 0, bytes.length, from, datagram.at_ms);
     plane.flush(datagram.at_ms);
     for (let event = plane.pollEvent(); event !== null; event = plane.pollEvent()) {
-      if (event.type === 'control') controls.push(`${event.subTag} ${toHex(event.data)}`);
+      if (event.type === 'control') controls.push(`${event.subTag} ${event.data.toHex()}`);
     }
   }
   return { plane, datagrams, tap, controls, expected };
@@ -88,7 +88,7 @@ for (const file of ['transcript-plain.json', 'transcript-password.json']) {
       const mtu = transcript.session_key === undefined ? '059e' : '0586';
       assert.deepEqual(controls, ['1 ', `3 ${mtu}`]);
       const first = transcript.udp.find(({ sender }) => sender === here);
-      assert.equal(toHex(datagrams.sent[0]?.bytes as Uint8Array), first?.hex);
+      assert.equal(datagrams.sent[0]?.bytes.toHex(), first?.hex);
       const { drops } = plane.status(50_000);
       assert.equal(
         Object.values(drops).reduce((sum, count) => sum + count),

@@ -3,7 +3,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { UnansweredRequestDetector } from '../../../fastdp/outbound/unanswered-request-detector.ts';
 import { Frame, parseFrame } from '../../../fastdp/packet/frame.ts';
-import { fromHex } from '../../../lib/core/bytes.ts';
 
 /** Returns the times at which the detector reports. Each request is a time and two last octets. */
 function detect(...requests: [atMs: number, sender: number, target: number][]): number[] {
@@ -13,7 +12,7 @@ function detect(...requests: [atMs: number, sender: number, target: number][]): 
   for (const [atMs, sender, target] of requests) {
     const [mac, from] = [`02000000000${sender}`, sender === 0 ? '00000000' : `0a20000${sender}`];
     const arp = `0001080006040001${mac}${from}0000000000000a20000${target}`;
-    const bytes = fromHex(`ffffffffffff${mac}0806${arp}`);
+    const bytes = Uint8Array.fromHex(`ffffffffffff${mac}0806${arp}`);
     nowMs = atMs;
     detector.noteFlooded(parseFrame(new Frame(), bytes, 0, bytes.length), nowMs);
   }

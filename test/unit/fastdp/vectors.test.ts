@@ -14,7 +14,6 @@ import { fragmentFrame } from '../../../fastdp/outbound/fragment.ts';
 import { forEachEncapsulatedFrame } from '../../../fastdp/packet/datagram-layout.ts';
 import { Frame, type FrameBytes, FrameKind, parseFrame } from '../../../fastdp/packet/frame.ts';
 import { buildIcmpTooBig, MAX_ICMP_ERROR_FRAME_BYTES } from '../../../fastdp/packet/icmp-errors.ts';
-import { fromHex, toHex } from '../../../lib/core/bytes.ts';
 import { formatMac, type Mac } from '../../../lib/core/mac.ts';
 import { UNKNOWN_PEER } from '../../../lib/core/peer-name.ts';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../sim/world/data-planes.ts';
@@ -51,7 +50,7 @@ function linkFor(senderIsOutbound: boolean, key: string | null, atSender: boolea
       remoteIp: '198.51.100.2',
       remotePort: 6783,
       cipher: key === null ? 'none' : 'nacl',
-      sessionKey: key === null ? null : fromHex(key),
+      sessionKey: key === null ? null : Uint8Array.fromHex(key),
     },
     { traffic: counters.trafficOf(nameFromHex('820000000002')), aesGcm: aead },
   );
@@ -130,7 +129,7 @@ test('the data plane encodes and decodes every test vector packet exactly as Wea
     const built = build(shape);
     assert.equal(built.length, packet.packet_length, packet.name);
     assert.equal(sha256(built), packet.packet_sha256, packet.name);
-    if (packet.packet_hex !== undefined) assert.equal(toHex(built), packet.packet_hex);
+    if (packet.packet_hex !== undefined) assert.equal(built.toHex(), packet.packet_hex);
     assert.deepEqual(open(shape, built), shape.frames.map(vectorFrameBytes), packet.name);
   }
 });
@@ -202,7 +201,7 @@ test('every datagram captured from Weave Net 2 sessions can be decoded and re-en
       };
       const built = build(shape);
       if (datagram.hex === undefined) assert.equal(sha256(built), datagram.sha256);
-      else assert.equal(toHex(built), datagram.hex);
+      else assert.equal(built.toHex(), datagram.hex);
       assert.deepEqual(open(shape, built), datagram.frames.map(vectorFrameBytes));
     }
   }
@@ -212,7 +211,7 @@ const parse = (bytes: Uint8Array): Frame => parseFrame(new Frame(), bytes, 0, by
 
 test('the data plane classifies frames the same way as Weave Net 2', () => {
   for (const { name, frame_hex, result } of sleeveVectors.classification) {
-    const frame = parse(fromHex(frame_hex));
+    const frame = parse(Uint8Array.fromHex(frame_hex));
     const isPlainIpv4 = frame.kind === FrameKind.ipv4 && frame.vlanTagBytes === 0;
     const layers = frame.kind === FrameKind.tooShort ? 0 : isPlainIpv4 ? 2 : 1;
     assert.equal(layers, result.layers_decoded, name);
@@ -240,14 +239,14 @@ test('fragments oversized packets and builds ICMP errors exactly as Weave Net 2 
       parse(fromBase64(vector.offending_frame_base64)),
       vector.mtu,
     );
-    assert.equal(toHex(out.subarray(0, bytes)), vector.icmp_frame_hex, vector.name);
+    assert.equal(out.subarray(0, bytes).toHex(), vector.icmp_frame_hex, vector.name);
   }
 });
 
 test('the valid frames at the start of a malformed datagram are delivered, as in Weave Net 2', () => {
   for (const { name, body_hex, frames_delivered, error } of sleeveVectors.malformed) {
     let count = 0;
-    const body = fromHex(body_hex);
+    const body = Uint8Array.fromHex(body_hex);
     const reason = forEachEncapsulatedFrame(body, 0, body.length, {
       handleRecord: () => void count++,
     });

@@ -18,7 +18,7 @@ test('fuzz inputs are varied and never exceed the size limit', () => {
   for (let seed = 0; seed < 2000; seed += 1) {
     const input = mutator.make(seed);
     assert.ok(input.length <= MAX_INPUT_BYTES);
-    if (input.length < 100) distinct.add(Buffer.from(input).toString('hex'));
+    if (input.length < 100) distinct.add(input.toHex());
   }
   assert.ok(distinct.size > 500, `${distinct.size} short inputs differ`);
 });

@@ -1,7 +1,7 @@
 /** Tests encoding and decoding of control messages against Weave Net 2 test vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, fromHex, toHex } from '../../../lib/core/bytes.ts';
+import { concatBytes } from '../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import {
@@ -32,12 +32,12 @@ const RESERVED_TAGS = [1, 2, 3];
 const { cases } = loadVectors<{ cases: Case[] }>('protocol-messages.json');
 
 function tagged(tag: number, payload: Uint8Array): string {
-  return toHex(concatBytes(Uint8Array.of(tag), payload));
+  return concatBytes(Uint8Array.of(tag), payload).toHex();
 }
 
 for (const item of cases.filter(({ tag }) => !RESERVED_TAGS.includes(tag))) {
   test(`decodes and re-encodes the Weave Net 2 control message "${item.name}"`, () => {
-    const message = fromHex(item.hex);
+    const message = Uint8Array.fromHex(item.hex);
     const payload = message.subarray(1);
     assert.equal(message[0], item.tag);
     if (item.tag === CONTROL_TAG.gossipUnicast) {
@@ -65,7 +65,7 @@ function checkGossip(
 ): void {
   assert.equal(decoded.channel, item.channel);
   assert.equal(formatPeerName(decoded.source), item.source);
-  if (item.payload_hex !== undefined) assert.equal(toHex(decoded.payload), item.payload_hex);
+  if (item.payload_hex !== undefined) assert.equal(decoded.payload.toHex(), item.payload_hex);
 }
 
 function checkOverlayControl(item: Case, payload: Uint8Array): void {
@@ -73,7 +73,7 @@ function checkOverlayControl(item: Case, payload: Uint8Array): void {
   assert.ok(decoded !== null);
   assert.equal(decoded.forwarderIndex, item.forwarder_index);
   assert.equal(decoded.subTag, item.overlay_tag);
-  assert.equal(toHex(decoded.data), item.payload_hex);
+  assert.equal(decoded.data.toHex(), item.payload_hex);
   assert.equal(tagged(item.tag, encodeOverlayControl(decoded)), item.hex);
 }
 
@@ -83,7 +83,7 @@ test('ignores the malformed overlay control messages that crash Weave Net 2', ()
 });
 
 test('rejects a gossip message whose source peer name exceeds 48 bits', () => {
-  const payload = fromHex('040c000178' + '0a0600f901000000000000' + '040a000100');
+  const payload = Uint8Array.fromHex('040c000178' + '0a0600f901000000000000' + '040a000100');
   assert.throws(() => decodeGossip(CONTROL_TAG.gossip, payload), DecodeError);
 });
 

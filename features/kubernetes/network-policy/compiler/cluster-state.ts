@@ -13,7 +13,6 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
-import { getOrInsert } from '../../../../lib/core/caches.ts';
 import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.ts';
 import {
   type ClusterPolicy,
@@ -400,7 +399,7 @@ export class ClusterState {
       this.revisions[kind] += 1;
       return null;
     }
-    const content = getOrInsert(this.#contentsByNamespace, namespace, () => ({
+    const content = this.#contentsByNamespace.getOrInsertComputed(namespace, () => ({
       pods: new Map(),
       policies: new Map(),
       revision: 0,
@@ -422,7 +421,7 @@ function indexPorts(all: readonly PodPort[]): PortIndex {
   const byAddress = new Map<Ip, PodPort>();
   for (const port of all) {
     for (const address of port.addresses) byAddress.set(address, port);
-    if (port.pod !== '') getOrInsert(byPod, port.pod, () => []).push(port);
+    if (port.pod !== '') byPod.getOrInsert(port.pod, []).push(port);
   }
   return { all, byPod, byAddress };
 }
@@ -462,8 +461,7 @@ class RemotePodPorts {
     for (const address of before) this.#count(address, -1);
     for (const address of after) this.#count(address, 1);
     const byPod = new Map<string, Ip[]>();
-    for (const { pod, addresses } of ports ?? [])
-      getOrInsert(byPod, pod, () => []).push(...addresses);
+    for (const { pod, addresses } of ports ?? []) byPod.getOrInsert(pod, []).push(...addresses);
     if (ports === null) this.#addressesByNode.delete(nodeName);
     else this.#addressesByNode.set(nodeName, byPod);
     return new Set([...before, ...after]);

@@ -11,7 +11,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { type Direction, hashForNftName, type Rule } from '../../../../host/filter/filter-rule.ts';
-import { getOrInsert, memoise } from '../../../../lib/core/caches.ts';
+import { memoise } from '../../../../lib/core/caches.ts';
 import { type Cidr, FAMILIES, type Family, type Ip, ipFamily } from '../../../../lib/core/ip.ts';
 import { formatMac } from '../../../../lib/core/mac.ts';
 import {
@@ -430,7 +430,7 @@ export class PolicyCompiler {
     const { nodes, revisions, podRanges } = this.#cluster;
     if (this.#nodesRevision !== revisions.nodes) this.#nodeElementCache = new Map();
     this.#nodesRevision = revisions.nodes;
-    return getOrInsert(this.#nodeElementCache, source.hash, () =>
+    return this.#nodeElementCache.getOrInsertComputed(source.hash, () =>
       perFamily((family) =>
         [...nodes.values()].flatMap(
           (node) => source.elementsOfNode?.(node, family, podRanges) ?? [],
@@ -442,7 +442,7 @@ export class PolicyCompiler {
   #namespacesOf({ namespaces }: NftSetDefinition): readonly string[] {
     if (typeof namespaces === 'string') return [namespaces];
     if (namespaces === null) return [...this.#compiledNamespaces.keys()];
-    return getOrInsert(this.#namespacesBySelector, namespaces.key, () =>
+    return this.#namespacesBySelector.getOrInsertComputed(namespaces.key, () =>
       [...this.#cluster.namespaces.values()]
         .filter(({ labels }) => selectorMatches(namespaces, labels))
         .map(({ name }) => name),
@@ -452,7 +452,7 @@ export class PolicyCompiler {
   #elements(namespace: string, source: NftSetDefinition): Elements {
     const result = this.#compiledNamespaces.get(namespace);
     if (result === undefined) return NOTHING;
-    return getOrInsert(result.elements, source.podsKey, () => ({
+    return result.elements.getOrInsertComputed(source.podsKey, () => ({
       source,
       elements: perFamily((family) =>
         [...result.pods.values()].flatMap((pod) => source.elementsOf(pod, family)),

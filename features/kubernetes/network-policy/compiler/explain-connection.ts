@@ -3,7 +3,6 @@
  * which rule, if any, decides.
  */
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.ts';
-import { getOrInsert } from '../../../../lib/core/caches.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.ts';
 import {
   isSubjectToPolicies,
@@ -30,7 +29,7 @@ export type RulesetSource = (node: string) => Ruleset;
 export function cacheRulesets(cluster: ClusterState, podSubnet?: Cidr): RulesetSource {
   const rulesets = new Map<string, Ruleset>();
   return (node) =>
-    getOrInsert(rulesets, node, () =>
+    rulesets.getOrInsertComputed(node, () =>
       compileNodeRuleset(cluster, node, { allowMulticast: true, podSubnet }),
     );
 }

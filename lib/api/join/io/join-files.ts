@@ -10,7 +10,7 @@
 
 import { rmSync } from 'node:fs';
 import * as z from 'zod';
-import { decodeUtf8, fromHex } from '../../../core/bytes.ts';
+import { decodeHex, decodeUtf8 } from '../../../core/bytes.ts';
 import { WeaveError } from '../../../core/errors.ts';
 import { DurableFile } from '../../../core/io/durable-file.ts';
 import { silentLogger } from '../../../core/log.ts';
@@ -96,7 +96,7 @@ export interface KnownPasswords {
 export function readKnownPasswords(dbPrefix: string): KnownPasswords {
   const grant = readPendingJoin(dbPrefix)?.grant;
   const state = peekMembership(dbPrefix);
-  const stored = state?.password ? decodeUtf8(fromHex(state.password.text)) : null;
+  const stored = state?.password ? decodeUtf8(decodeHex(state.password.text)) : null;
   const caKeys = [state?.caKey, state?.configuredCaKey, ...(state?.retiredCaKeys ?? [])];
   const hasNoNeighbours = (): boolean =>
     openFile(dbPrefix + StateFileName.router, neighboursSchema).peek()?.neighbours.length === 0;

@@ -7,7 +7,7 @@
 import { connect, createServer, type Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
-import { equalBytes, fromHex, toHex } from '../../../core/bytes.ts';
+import { equalBytes } from '../../../core/bytes.ts';
 import { HOST_KEY_SEED_BYTES, HostKey } from '../../../core/crypto/host-key.ts';
 import { errorCode, errorText, ProtocolError, WeaveError } from '../../../core/errors.ts';
 import { formatEndpoint, parseIpOrNull } from '../../../core/ip.ts';
@@ -116,14 +116,14 @@ export async function redeemJoinToken(
     const text = `this token replaces the host with the peer name ${formatPeerName(token.replaces as PeerName)}, but the "name" option is ${formatPeerName(applicant.name)}; remove the option`;
     throw new WeaveError('join-name-mismatch', text);
   }
-  const tokenId = toHex(token.id);
+  const tokenId = token.id.toHex();
   const history = readJoinHistory(dbPrefix);
   const pending = readPendingJoin(dbPrefix);
   const storedKey = readHostKey(dbPrefix);
-  const formerSeed = storedKey && toHex(storedKey);
+  const formerSeed = storedKey?.toHex() ?? null;
   const usableSeed = applicant.hasExpired ? null : formerSeed;
   const isReplacement = token.replaces !== undefined && applicant.former === undefined;
-  const newSeed = (): string => toHex(random.bytes(HOST_KEY_SEED_BYTES));
+  const newSeed = (): string => random.bytes(HOST_KEY_SEED_BYTES).toHex();
   let name = formatPeerName(token.replaces ?? applicant.name);
   let hostKeySeed = (isReplacement ? null : (pending?.hostKeySeed ?? usableSeed)) ?? newSeed();
   const { unfinished } = history;
@@ -143,7 +143,7 @@ export async function redeemJoinToken(
   if (applicant.former) retryable.delete('join-name-held');
   for (;;) {
     try {
-      const hostKey = new HostKey(fromHex(hostKeySeed));
+      const hostKey = new HostKey(Uint8Array.fromHex(hostKeySeed));
       const hasEphemeralKey = applicant.isEphemeral === true && hostKeySeed === formerSeed;
       const identity = { ...applicant, name: parsePeerName(name), hostKey, hasEphemeralKey };
       const { peer, secrets } =

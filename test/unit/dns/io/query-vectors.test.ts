@@ -6,7 +6,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Answer } from 'dns-packet';
 import { parseNameServers } from '../../../../dns/resolv-conf.ts';
-import { fromHex } from '../../../../lib/core/bytes.ts';
 import { loadVectors } from '../../../support/vectors.ts';
 import { fromVector, type VectorEntry } from '../entries.ts';
 import { ScriptedUpstream } from './scripted-upstream.ts';
@@ -141,7 +140,7 @@ test('DNS responses match Weave Net 2 except for the documented differences', {
     if (vector.name === 'TTL 30 configured') continue;
     await t.test(vector.name, async () => {
       upstream.queries.length = 0;
-      const bytes = fromHex(vector.request_hex);
+      const bytes = Uint8Array.fromHex(vector.request_hex);
       const answer = await (vector.proto === 'udp'
         ? rig.udp(bytes, vector.no_response === true ? 100 : undefined)
         : rig.tcp(bytes));

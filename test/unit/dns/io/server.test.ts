@@ -11,7 +11,6 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { encode } from 'dns-packet';
 import { LocalDnsZone } from '../../../../dns/local-zone.ts';
 import { parseAddressRecord } from '../../../../dns/record-data.ts';
-import { fromHex } from '../../../../lib/core/bytes.ts';
 import { parseCidr } from '../../../../lib/core/ip.ts';
 import { ownHostMonitor } from '../../../../lib/sys/netlink/host-monitor.ts';
 import { Mutator } from '../../../fuzz/mutator.ts';
@@ -74,10 +73,12 @@ test('malformed DNS queries are counted and either dropped or answered with an e
     ['an answer', `123481000001000000000000${QUESTION}`, null],
   ];
   for (const [what, hex, rcode] of cases) {
-    const answer = await rig.udp(fromHex(hex), rcode === null ? 100 : undefined);
+    const answer = await rig.udp(Uint8Array.fromHex(hex), rcode === null ? 100 : undefined);
     assert.equal(answer === null ? null : decodeAnswer(answer).rcode, rcode, what);
   }
-  const newer = fromHex(`123401000001000000000001${LOCAL_QUESTION}0000291000000100000000`);
+  const newer = Uint8Array.fromHex(
+    `123401000001000000000001${LOCAL_QUESTION}0000291000000100000000`,
+  );
   const [opt] = decodeAnswer((await rig.udp(newer)) as Buffer).additionals ?? [];
   assert.equal((opt as { extendedRcode?: number } | undefined)?.extendedRcode, 1, 'BADVERS');
   const { drops, queries } = rig.server.status().counts;
@@ -116,7 +117,7 @@ test('the DNS server keeps answering valid queries while it receives fuzzed pack
 test('DNS error responses are rate-limited, but normal answers are not', async (t) => {
   const rig = await DnsServerFixture.start(t);
   rig.names.register('one.weave.local.', 'c', parseAddressRecord('10.0.0.1'));
-  const bad = fromHex('123401000001000000000000c00c00010001');
+  const bad = Uint8Array.fromHex('123401000001000000000000c00c00010001');
   let answered = 0;
   const client = createSocket('udp4');
   t.after(() => client.close());

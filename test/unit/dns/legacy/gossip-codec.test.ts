@@ -9,7 +9,6 @@ import {
   compareNameEntriesForDisplay,
   compareNameEntriesInWireOrder,
 } from '../../../../dns/name-entry.ts';
-import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import { splitGobList } from '../../../../lib/core/gob/split-stream.ts';
 import { loadVectors } from '../../../support/vectors.ts';
@@ -39,16 +38,16 @@ const { cases, other_encoders: others } = loadVectors<GossipVectors>('dns-gossip
 for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
   test(`DNS gossip encoding matches Weave Net 2: ${name}`, () => {
     const entries = wire.entries.map(fromVector);
-    const decoded = nameserverGossipCodec.decode(fromHex(hex));
+    const decoded = nameserverGossipCodec.decode(Uint8Array.fromHex(hex));
     assert.deepEqual(decoded, { timestamp: wire.timestamp, entries, unusable: 0 });
-    const parts = [...splitGobList(fromHex(hex), 1)].map(nameserverGossipCodec.decode);
+    const parts = [...splitGobList(Uint8Array.fromHex(hex), 1)].map(nameserverGossipCodec.decode);
     assert.deepEqual(
       parts.flatMap((part) => part.entries),
       entries,
     );
     const shuffled = [...entries].reverse();
     const encoded = nameserverGossipCodec.encode({ timestamp: wire.timestamp, entries: shuffled });
-    assert.equal(toHex(encoded), hex);
+    assert.equal(encoded.toHex(), hex);
     assert.deepEqual([...shuffled].sort(compareNameEntriesInWireOrder), entries);
     assert.deepEqual([...shuffled].sort(compareNameEntriesForDisplay), inLists.map(fromVector));
   });
@@ -56,7 +55,7 @@ for (const { name, hex, wire, after_decode_sorted: inLists } of cases) {
 
 for (const { name, hex, wire } of others) {
   test(`DNS gossip produced by a different gob encoder can be decoded: ${name}`, () => {
-    const { timestamp, entries } = nameserverGossipCodec.decode(fromHex(hex));
+    const { timestamp, entries } = nameserverGossipCodec.decode(Uint8Array.fromHex(hex));
     assert.deepEqual({ timestamp, entries }, { ...wire, entries: wire.entries.map(fromVector) });
   });
 }

@@ -9,7 +9,6 @@ import { DropReason } from '../../../../fastdp/drop-reason.ts';
 import { type DecryptResult, ReceiveKeys, SendKeys } from '../../../../fastdp/keys/aead-keys.ts';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.ts';
 import { readU16, writeU16, writeU48 } from '../../../../fastdp/packet/datagram-layout.ts';
-import { toHex } from '../../../../lib/core/bytes.ts';
 import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { loadAesGcmBackend } from '../../../../lib/sys/crypto/load-aead.ts';
@@ -91,7 +90,7 @@ test('datagrams encrypted with the first three keys of a connection match an ind
     const datagram = ends.seal('weave');
     assert.equal(ends.open(datagram), 'weave');
     ends.changeKey();
-    return toHex(datagram);
+    return datagram.toHex();
   });
   assert.deepEqual(made, GOLDEN);
 });

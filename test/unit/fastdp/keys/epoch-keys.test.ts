@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { test } from 'node:test';
 import { deriveEpochKeys, type KeyDerivationContext } from '../../../../fastdp/keys/epoch-keys.ts';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { KEY, NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
 
@@ -41,9 +41,9 @@ for (const cipher of ['aes-256-gcm', 'aegis-256'] as const)
         nonceSalt: salt,
         associatedData: context,
       } = deriveEpochKeys({ ...direction, cipher, lane }, epoch, sessionKey);
-      assert.equal(toHex(key), toHex(first));
-      assert.equal(toHex(salt), toHex(second.subarray(0, 4)));
-      assert.equal(toHex(context), `820000000001000${epoch & 0xffff}574e01`);
+      assert.equal(key.toHex(), first.toHex());
+      assert.equal(salt.toHex(), second.subarray(0, 4).toHex());
+      assert.equal(context.toHex(), `820000000001000${epoch & 0xffff}574e01`);
     }
   });
 
@@ -55,6 +55,6 @@ test('changing the direction, connection UID or session key yields a different k
     deriveEpochKeys({ ...direction, connectionUid: connectionUid + 1n }, 1, KEY),
     deriveEpochKeys(direction, 1, new Uint8Array(32).fill(8)),
   ];
-  assert.equal(new Set(made.map(({ key }) => toHex(key))).size, 4);
-  assert.equal(new Set(made.map(({ nonceSalt: salt }) => toHex(salt))).size, 4);
+  assert.equal(new Set(made.map(({ key }) => key.toHex())).size, 4);
+  assert.equal(new Set(made.map(({ nonceSalt: salt }) => salt.toHex())).size, 4);
 });

@@ -5,14 +5,15 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DropReason } from '../../../../fastdp/drop-reason.ts';
 import { PairKeyring } from '../../../../fastdp/keys/peer-pair-keyring.ts';
-import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
 import type { AeadFactory } from '../../../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { aead as aesGcm } from '../../../sim/world/data-planes.ts';
 import { NAME_A, NAME_B } from '../../../sim/world/two-planes.ts';
 import { RecordingAead } from '../fake-aead.ts';
 
-const PAIR_KEY = fromHex('4e1b84fa7177ed5348d2cb599ce0c16222003ad86477ab59f9309fc0711e3fcf');
+const PAIR_KEY = Uint8Array.fromHex(
+  '4e1b84fa7177ed5348d2cb599ce0c16222003ad86477ab59f9309fc0711e3fcf',
+);
 /** Expected sealed frames from peer A to peer B in epoch 33, with counters 0 and 1. */
 const SEALED = [
   '02574e00000002574e00010088b5210000000000995b975adf7663305212669eb918f52d7e6c483cf9efd743c1155df4b6d0a152b1440d8f881382ffd46b6d580a466ae2a7c447db43018c3d20f3fa46f439dbf775b811382b962eaf34ada315',
@@ -47,7 +48,7 @@ test('frames encrypted with an end-to-end key match the output of an independent
   b.install({ ...AES, key: PAIR_KEY, epoch: 33, isReady: false }, 0);
   for (const expected of SEALED) {
     const sealed = seal(a);
-    assert.equal(toHex(sealed), expected);
+    assert.equal(sealed.toHex(), expected);
     assert.equal(b.open(sealed, 0, sealed.length, 0), DropReason.none);
     assert.deepEqual(sealed.subarray(20, 80), FRAME);
   }
@@ -61,7 +62,7 @@ test('AEGIS-256 and AES-256-GCM derive different cipher keys from the same end-t
     return keys;
   }) as [PairKeyring, PairKeyring];
   const sealed = seal(a);
-  assert.notEqual(toHex(sealed), SEALED[0]);
+  assert.notEqual(sealed.toHex(), SEALED[0]);
   assert.equal(open(b, sealed), DropReason.none);
 });
 

@@ -11,7 +11,6 @@ import {
   MulticastFrameKind,
   parseMembershipReports,
 } from '../../../../fastdp/packet/igmp-mld.ts';
-import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
 import type { Mac } from '../../../../lib/core/mac.ts';
 import {
   formatMulticastGroup,
@@ -33,7 +32,7 @@ const JOIN_6 =
   '04000000ff0200000000000000000001ffed2713';
 
 const frameOf = (hex: string): Frame => {
-  const bytes = fromHex(`ffff${hex}`);
+  const bytes = Uint8Array.fromHex(`ffff${hex}`);
   return parseFrame(new Frame(), bytes, 2, bytes.length - 2);
 };
 const describeReports = (hex: string): string[] =>
@@ -45,8 +44,8 @@ const kindOf = (hex: string): MulticastFrameKind => classifyMulticastFrame(frame
 const igmp = (message: string): string => {
   const packet = ipv4Packet({ payloadBytes: message.length / 2, df: false });
   packet[9] = 2;
-  packet.set(fromHex(message), 20);
-  return toHex(ethernet(0x0800, packet));
+  packet.set(Uint8Array.fromHex(message), 20);
+  return ethernet(0x0800, packet).toHex();
 };
 const mld1 = (type: string, group: string): string =>
   `${MLD_HEAD}${type}00000000000000${group.padEnd(32, '0')}`;
@@ -104,14 +103,17 @@ test('parses the complete records of a truncated membership report', () => {
 test('each multicast frame is classified as a query, a report, traffic to flood or traffic for subscribers only', () => {
   const to = (group: string): string => {
     const packet = ipv4Packet({ payloadBytes: 20, df: true });
-    packet.set(fromHex(group), 16);
-    return toHex(ethernet(0x0800, packet, undefined, 0x0100_5e00_00fb));
+    packet.set(Uint8Array.fromHex(group), 16);
+    return ethernet(0x0800, packet, undefined, 0x0100_5e00_00fb).toHex();
   };
   assert.equal(kindOf(to('e00000fb')), MulticastFrameKind.everybody);
   // 239.128.0.251 maps to the same multicast MAC as mDNS.
   assert.equal(kindOf(to('ef8000fb')), MulticastFrameKind.stream);
   assert.equal(kindOf(to('ffffffff')), MulticastFrameKind.everybody);
-  assert.equal(kindOf(toHex(vlanTaggedFrame(1, 0x0800, fromHex(to('ef8000fb')).slice(14)))), 0);
+  assert.equal(
+    kindOf(vlanTaggedFrame(1, 0x0800, Uint8Array.fromHex(to('ef8000fb')).slice(14)).toHex()),
+    0,
+  );
   assert.equal(kindOf(JOIN_4), MulticastFrameKind.report);
   assert.equal(kindOf(JOIN_6), MulticastFrameKind.report);
   assert.equal(kindOf(igmp('1100000000000000')), MulticastFrameKind.router);
@@ -126,12 +128,10 @@ test('generated IGMP and MLD queries have a format that Linux responds to', () =
   const from = 0x8a00_0000_0001 as Mac;
   const v4 = readMulticastGroup(Uint8Array.of(239, 1, 2, 3), 0, 4);
   const queryHex = (overrides: Partial<MulticastMembershipQuery>): string =>
-    toHex(
-      buildMembershipQuery(
-        { family: 4, group: null, destinationMac: null, maxResponseMs: 500, ...overrides },
-        from,
-      ),
-    );
+    buildMembershipQuery(
+      { family: 4, group: null, destinationMac: null, maxResponseMs: 500, ...overrides },
+      from,
+    ).toHex();
   // Only the general IGMP query uses a multicast MAC, so the bridge snoops no other query.
   assert.equal(
     queryHex({}),

@@ -5,7 +5,6 @@ import { test } from 'node:test';
 import type { GrantsContext } from '../../../../features/access/context.ts';
 import { GrantService } from '../../../../features/access/guards/grant-service.ts';
 import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.ts';
-import { fromHex } from '../../../../lib/core/bytes.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
 import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.ts';
 import { fake } from '../../../support/context.ts';
@@ -70,7 +69,7 @@ test("a token's grants come with the certificate, and are one entry for all of i
   members.admit(identityOf(3), FLEET);
   const { certificate } = members.admit(identityOf(4), FLEET);
   rig.addWorker(5, '22'.repeat(8));
-  other.receive([decodeTrustRecord(fromHex(certificate))], 'session');
+  other.receive([decodeTrustRecord(Uint8Array.fromHex(certificate))], 'session');
   assert.deepEqual(other.grants.subjectsOf(nameOf(4)), ['ci', 'web']);
   assert.deepEqual([3, 5].map(grantsOf), [['ci', 'web'], []]);
   assert.deepEqual(entries(), [`ci token:${TOKEN}`, `web token:${TOKEN}`]);
@@ -108,7 +107,7 @@ test("a token's grants are discarded with the records of its last expired host",
   rig.monitor.takeEvents();
   discardExpiries(rig);
   replicate(other, members);
-  members.receive([decodeTrustRecord(fromHex(certificate))], 'gossip');
+  members.receive([decodeTrustRecord(Uint8Array.fromHex(certificate))], 'gossip');
   assert.deepEqual(entries(), []);
   rig.monitor.poll();
   assert.doesNotMatch(JSON.stringify(rig.monitor.takeEvents()), /grant/);

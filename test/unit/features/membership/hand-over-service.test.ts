@@ -4,7 +4,6 @@ import { test } from 'node:test';
 import { findHandOverObstacle } from '../../../../features/membership/hand-over-conditions.ts';
 import { HandOverService } from '../../../../features/membership/hand-over-service.ts';
 import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.ts';
-import { toHex } from '../../../../lib/core/bytes.ts';
 import { computeHostId } from '../../../../lib/core/crypto/host-key.ts';
 import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
@@ -53,7 +52,7 @@ function setUp() {
   const store = Object.assign(rig.context.store, { commit: async () => {} });
   const service = new HandOverService({ ...rig.context, mesh, store }, rig.service);
   const request = {
-    issuer: toHex(computeHostId(nameOf(2), identityOf(2).publicKey)),
+    issuer: computeHostId(nameOf(2), identityOf(2).publicKey).toHex(),
     caKey: founder.caKey,
   };
   rig.tickMs = 2_000;

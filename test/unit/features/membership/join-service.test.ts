@@ -18,7 +18,7 @@ import {
   runJoinInitiator,
 } from '../../../../lib/api/join/exchange.ts';
 import { type JoinToken, parseJoinToken } from '../../../../lib/api/join/token.ts';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { systemClock } from '../../../../lib/core/clock.ts';
 import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import {
@@ -239,7 +239,7 @@ test('a removal voids only the tokens that it names, and the removed key is refu
   const old = tokenOf(service, ANY);
   joinAs(t, service, old, host);
   const token = tokenOf(service);
-  members.removeWorkers([HOST], [toHex(old.id)]);
+  members.removeWorkers([HOST], [old.id.toHex()]);
   assert.throws(() => startJoin(t, service, old).proceed(), /an admin revoked it/);
   assert.throws(() => joinAs(t, service, token, host), { code: 'join-key-revoked' });
   joinAs(t, service, token, { name: HOST, hostKey: newKey() });
@@ -259,7 +259,7 @@ test('another admin revokes a token once a host has used it, and that survives a
   const issuer = serve(t);
   const other = serve(t, peerNameFromNumber(9));
   const token = tokenOf(issuer.service, ANY);
-  const id = toHex(token.id);
+  const id = token.id.toHex();
   assert.throws(() => other.service.revokeToken(id), { code: 'join-token-unknown' });
   joinAs(t, issuer.service, token, { name: HOST, hostKey: newKey(), nickname: 'web' });
   replicate(issuer.members, other.members);
@@ -286,7 +286,7 @@ test('an issuer that has just started waits for revocations if there is another 
   Object.assign(time, { hasWaited: true, isBehind: true });
   t.mock.timers.tick(1000);
   assert.equal(early.proceed(), null);
-  other.revokeToken(toHex(token.id));
+  other.revokeToken(token.id.toHex());
   replicate(other, members);
   time.isBehind = false;
   t.mock.timers.tick(1000);
@@ -296,7 +296,7 @@ test('an issuer that has just started waits for revocations if there is another 
 test('a revoked token stays invalid when its issuer discards the revocation', (t) => {
   const { service, members } = serve(t);
   const token = tokenOf(service, ANY);
-  const id = toHex(token.id);
+  const id = token.id.toHex();
   assert.equal(service.revokeToken(id).changed, true);
   for (const password of [members.generatePassword(), PASSWORD])
     members.setPassword(parseNetworkPassword(encodeUtf8(password)));
@@ -319,7 +319,7 @@ test('lists tokens without secrets, and reveals their state only to a host that 
   const [used, revoked, expired] = [tokenOf(service, ADMIN), tokenOf(service), tokenOf(service)];
   joinAs(t, service, shared, { name: HOST, hostKey: newKey(), nickname: 'web' });
   startJoin(t, service, used).proceed();
-  service.revokeToken(toHex(revoked.id));
+  service.revokeToken(revoked.id.toHex());
   time.wallMs += ONE.validMs;
   const list = service.listTokens();
   assert.deepEqual(
@@ -328,7 +328,7 @@ test('lists tokens without secrets, and reveals their state only to a host that 
   );
   assert.deepEqual(list[0]?.members, ['web']);
   for (const token of [shared, used, revoked, expired]) {
-    assert.ok(!JSON.stringify(list).includes(toHex(token.secret)));
+    assert.ok(!JSON.stringify(list).includes(token.secret.toHex()));
     const guess = { ...token, secret: systemRandom.bytes(16) };
     assert.throws(() => startJoin(t, service, guess).proceed(), /token is unknown/);
   }

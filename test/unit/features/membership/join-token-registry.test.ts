@@ -6,7 +6,6 @@ import {
   JoinTokenRegistry,
   MAX_JOIN_TOKENS,
 } from '../../../../features/membership/join-token-registry.ts';
-import { toHex } from '../../../../lib/core/bytes.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
 
 const DAY_MS = 86_400_000;
@@ -16,7 +15,7 @@ const ANY = { validMs: DAY_MS, uses: null };
 const at = (wallMs: number) => ({ wallMs, epoch: '', caKey: null, revokedIds: new Set<string>() });
 
 function stateOf(tokens: JoinTokenRegistry, id: Uint8Array, wallMs: number): string {
-  const token = tokens.get(toHex(id));
+  const token = tokens.get(id.toHex());
   return token === undefined ? 'unknown' : getTokenState(token, at(wallMs));
 }
 
@@ -62,5 +61,5 @@ test('a full registry keeps the token with which an expired fleet returns', () =
   const fleet = tokens.issue({ ...ANY, removeAfterSeconds: 60 }, at(0));
   tokens.consumeUse(fleet.id, 'key');
   for (let day = 1; day <= MAX_JOIN_TOKENS; day++) tokens.issue(ANY, at(day * DAY_MS));
-  assert.ok(tokens.get(toHex(fleet.id)));
+  assert.ok(tokens.get(fleet.id.toHex()));
 });

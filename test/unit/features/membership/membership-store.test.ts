@@ -20,7 +20,7 @@ import {
   readPendingJoin,
   savePendingJoin,
 } from '../../../../lib/api/join/io/join-files.ts';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import { generateNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
 import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
@@ -86,7 +86,7 @@ function admit(issuer: NetworkMembership, isAdmin: boolean): PendingJoin {
   return {
     name: formatPeerName(NAME),
     isRenamed: false,
-    hostKeySeed: toHex(SEED),
+    hostKeySeed: SEED.toHex(),
     grant,
     reusableToken,
   };

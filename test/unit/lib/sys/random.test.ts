@@ -25,7 +25,7 @@ test('clones of a running VM generate different random numbers', (t) => {
   // Simulate cloning, after which the in-process generator has the same state in both VMs.
   t.mock.method(crypto, 'randomBytes', (count: number) => Buffer.alloc(count, 1));
   syncBuiltinESMExports();
-  const draw = (): string => Buffer.from(systemRandom.bytes(16)).toString('hex');
+  const draw = (): string => systemRandom.bytes(16).toHex();
   assert.notEqual(draw(), draw());
   t.mock.restoreAll();
   syncBuiltinESMExports();

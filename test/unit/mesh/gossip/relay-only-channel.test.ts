@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { UNKNOWN_PEER } from '../../../../lib/core/peer-name.ts';
 import {
   MAX_PENDING_RELAY_BYTES,
@@ -17,10 +17,13 @@ import {
 test('a duplicate payload on an unknown gossip channel is relayed at most once in 30 s', () => {
   const channel = new RelayOnlyGossipChannel('x');
   const gossip = (text: string, nowMs: number) =>
-    channel.onGossip(encodeUtf8(text), UNKNOWN_PEER, nowMs)?.encode().map(toHex) ?? null;
-  assert.deepEqual(gossip('a', 0), [toHex(encodeUtf8('a'))]);
+    channel
+      .onGossip(encodeUtf8(text), UNKNOWN_PEER, nowMs)
+      ?.encode()
+      .map((bytes) => bytes.toHex()) ?? null;
+  assert.deepEqual(gossip('a', 0), [encodeUtf8('a').toHex()]);
   assert.equal(gossip('a', 10), null);
-  assert.deepEqual(gossip('b', 20), [toHex(encodeUtf8('b'))]);
+  assert.deepEqual(gossip('b', 20), [encodeUtf8('b').toHex()]);
   assert.equal(gossip('a', RELAY_DEDUP_WINDOW_MS), null);
   assert.notEqual(gossip('c', RELAY_DEDUP_WINDOW_MS + 5), null);
   assert.notEqual(gossip('a', RELAY_DEDUP_WINDOW_MS + 6), null);
@@ -45,8 +48,14 @@ test('merging gossip for an unknown channel concatenates a limited number of pay
   const a = new OpaqueGossipData(encodeUtf8('a'));
   const b = new OpaqueGossipData(encodeUtf8('b'));
   const merged = a.merge(b);
-  assert.deepEqual(merged.encode().map(toHex), ['61', '62']);
-  assert.deepEqual(a.encode().map(toHex), ['61']);
+  assert.deepEqual(
+    merged.encode().map((bytes) => bytes.toHex()),
+    ['61', '62'],
+  );
+  assert.deepEqual(
+    a.encode().map((bytes) => bytes.toHex()),
+    ['61'],
+  );
   let many = merged;
   for (let i = 0; i < 2 * MAX_PENDING_RELAY_PAYLOADS; i++) many = many.merge(b);
   assert.equal(many.encode().length, MAX_PENDING_RELAY_PAYLOADS);

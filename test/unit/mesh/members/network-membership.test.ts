@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.ts';
 import { MAX_PEERS } from '../../../../lib/core/limits.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
@@ -91,7 +91,7 @@ function listen(members: NetworkMembership): (message: MembershipMessage, connId
 const forgeSnapshots = (from: string, links: number): TrustRecord[] =>
   times(16, () => {
     const next = new SigningKey(random.bytes(32));
-    const link = { ...signCaKeyLink(outsider, toHex(next.publicKey)), from };
+    const link = { ...signCaKeyLink(outsider, next.publicKey.toHex()), from };
     return sign(next, Array(links).fill(link), true);
   });
 
@@ -200,27 +200,27 @@ test('a host follows 1,024 missed rotations, but not 1,025', () => {
   const keys = [ca, ...times(MAX_CA_KEY_LINKS, () => new SigningKey(random.bytes(32)))];
   const links = keys
     .slice(1)
-    .map((to, i) => signCaKeyLink(keys[i] as SigningKey, toHex(to.publicKey)));
+    .map((to, i) => signCaKeyLink(keys[i] as SigningKey, to.publicKey.toHex()));
   const current = createHost();
   current.receive([sign(keys.at(-1) as SigningKey, links, true)], 'gossip');
   assert.equal(current.caKey, links.at(-1)?.to);
 
   const { text, caSeed } = networkPassword(encodeUtf8(current.generatePassword()));
   const last = new SigningKey(caSeed);
-  const link = signCaKeyLink(keys.at(-1) as SigningKey, toHex(last.publicKey));
+  const link = signCaKeyLink(keys.at(-1) as SigningKey, last.publicKey.toHex());
   current.receive([sign(last, [...links.slice(1), link], true)], 'gossip');
   current.setPassword(networkPassword(text));
   current.prepareRotation().apply();
   assert.equal(current.store.validLinks().length, MAX_CA_KEY_LINKS);
   const stale = createHost();
   stale.receive(current.store.rotationRecords, 'gossip');
-  assert.equal(stale.caKey, toHex(ca.publicKey));
+  assert.equal(stale.caKey, ca.publicKey.toHex());
 });
 
 test('a host never returns to its former CA key, even if the link from it was not stored', () => {
   const members = createHost();
   const former = members.caKey;
-  const next = toHex(outsider.publicKey);
+  const next = outsider.publicKey.toHex();
   const unstored = claimCaKey(sign(ca, [signCaKeyLink(ca, next)]), next);
   members.receive([sign(outsider, [], true), unstored], 'gossip');
   assert.equal(members.caKey, next);
@@ -233,7 +233,7 @@ test('a snapshot with the maximum of hosts, revocations and rules fits in a reco
   const revoke = (): TrustEntry => ({
     type: 'revocation',
     name: PEER,
-    keyId: toHex(random.bytes(16)),
+    keyId: random.bytes(16).toHex(),
     reason: 'removed',
     author: PEER,
   });
@@ -268,7 +268,7 @@ function fillStore(members: NetworkMembership): StoredMembershipState {
   const { bytes } = sign(ca, []);
   const filler = times(TRUST_STORE_LIMITS.records - saved.records.length, (i) => {
     new DataView(bytes.buffer).setUint32(bytes.length - 4, i);
-    return toHex(decodeTrustRecord(bytes).bytes);
+    return decodeTrustRecord(bytes).bytes.toHex();
   });
   return { ...saved, records: [...saved.records, ...filler] };
 }

@@ -1,7 +1,7 @@
 /** Tests the encoding and the size limits of trust records and membership messages. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes } from '../../../../lib/core/bytes.ts';
 import { isSignedBy, SigningKey } from '../../../../lib/core/crypto/host-key.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
@@ -52,7 +52,7 @@ test('every type of trust record entry survives an encoding round trip', () => {
   assert.deepEqual(record.entries, ENTRIES);
   assert.deepEqual(
     [record.caKey, record.isSnapshot, record.author],
-    [toHex(ca.publicKey), true, 1],
+    [ca.publicKey.toHex(), true, 1],
   );
 });
 

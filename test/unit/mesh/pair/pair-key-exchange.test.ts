@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { toHex } from '../../../../lib/core/bytes.ts';
 import { HOST_KEY_BYTES, HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import { NoiseHandshake } from '../../../../lib/core/crypto/noise.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
@@ -88,7 +87,7 @@ class Fixture {
 
 const last = (host: Host): string => {
   const key = host.keys.at(-1) as PairKey;
-  return `${toHex(key.key)} ${key.epoch}`;
+  return `${key.key.toHex()} ${key.epoch}`;
 };
 
 test('one request and one response give both hosts the same end-to-end key', () => {

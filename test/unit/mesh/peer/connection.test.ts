@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, equalBytes, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8, equalBytes } from '../../../../lib/core/bytes.ts';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.ts';
 import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
@@ -87,8 +87,8 @@ test('every connection between the same two peers gets a different session key',
       const [a, b] = pair({ password, maxVersion, random }, { password, maxVersion, random });
       exchange(a, b);
       const [ours, theirs] = [a, b].map((end) => end.introduction?.sessionKey ?? new Uint8Array());
-      assert.equal(toHex(ours as Uint8Array), toHex(theirs as Uint8Array));
-      keys.add(toHex(ours as Uint8Array));
+      assert.equal((ours as Uint8Array).toHex(), (theirs as Uint8Array).toHex());
+      keys.add((ours as Uint8Array).toHex());
     }
     assert.equal(keys.size, 3, `protocol ${maxVersion}`);
   }
@@ -119,7 +119,7 @@ test('rejects an all-zero public key', () => {
 });
 
 test('an unknown encryption flag closes the session', () => {
-  const rig = new ConnectionRig().start().feed(fromHex('7765617665010202'));
+  const rig = new ConnectionRig().start().feed(Uint8Array.fromHex('7765617665010202'));
   assert.equal(rig.reason?.code, 'encryption-flag');
 });
 
@@ -171,7 +171,7 @@ test('a session sends a heartbeat every 30 s and closes after 60 s of silence fr
   a.advanceTo(29_999);
   assert.equal(a.writes.length, 0);
   a.advanceTo(30_000);
-  assert.equal(toHex(a.written), '0000000100');
+  assert.equal(a.written.toHex(), '0000000100');
   a.advanceTo(59_999);
   assert.notEqual(a.connection.state, 'closed');
   a.advanceTo(60_000);
@@ -193,7 +193,7 @@ test('a session that carries only heartbeats stays open', () => {
 test('a slowly arriving large message extends the 60 s read timeout, up to a maximum of ten minutes', () => {
   const [a, b] = pair();
   exchange(a, b);
-  a.feed(fromHex('000fffff'));
+  a.feed(Uint8Array.fromHex('000fffff'));
   let nowMs = 0;
   while (a.connection.state === 'running' && nowMs < 1_000_000) {
     nowMs += 25_000;
@@ -207,7 +207,7 @@ test('a slowly arriving large message extends the 60 s read timeout, up to a max
 test('only one heartbeat is sent after the process resumes from a suspend', () => {
   const [a, b] = pair();
   exchange(a, b);
-  a.feed(fromHex('000fffff'));
+  a.feed(Uint8Array.fromHex('000fffff'));
   a.nowMs = 50_000;
   a.feed(Uint8Array.of(0));
   a.nowMs = 100_000;
@@ -221,7 +221,7 @@ test('only one heartbeat is sent after the process resumes from a suspend', () =
 test('empty messages and messages with unknown tags are counted but not delivered', () => {
   const [a, b] = pair();
   exchange(a, b);
-  a.feed(fromHex('00000000' + '000000010a' + '00000002ff01' + '0000000200aa'));
+  a.feed(Uint8Array.fromHex('00000000' + '000000010a' + '00000002ff01' + '0000000200aa'));
   assert.equal(a.messages.length, 0);
   assert.equal(a.connection.counters.messagesIn, 4);
 });
@@ -236,12 +236,12 @@ test('sending or receiving a control message above 10 MiB closes the session', (
   assert.ok(!a.connection.send(CONTROL_TAG.gossip, new Uint8Array(MAX_CONTROL_FRAME_BYTES)));
   a.collect();
   assert.equal(a.reason?.code, 'message-too-large');
-  b.feed(fromHex('00a00001'));
+  b.feed(Uint8Array.fromHex('00a00001'));
   assert.equal(b.reason?.code, 'frame-too-large');
 });
 
 test("the handshake fails if the peer's list of features exceeds the size limit", () => {
-  const rig = new ConnectionRig().start().feed(fromHex('7765617665010200' + '00010001'));
+  const rig = new ConnectionRig().start().feed(Uint8Array.fromHex('7765617665010200' + '00010001'));
   assert.equal(rig.reason?.code, 'frame-too-large');
 });
 
@@ -301,7 +301,7 @@ test('a refused connection reports the refusal reason when it closes', () => {
 test('closing a connection still sends queued output but discards unprocessed input', () => {
   const [a, b] = pair();
   exchange(a, b);
-  a.connection.handleBytes(fromHex('0000000204aa'), 0);
+  a.connection.handleBytes(Uint8Array.fromHex('0000000204aa'), 0);
   a.connection.send(CONTROL_TAG.gossip, Uint8Array.of(1));
   a.connection.close(createLocalCloseReason('test', 'test'));
   a.connection.close(createLocalCloseReason('again', 'again'));
@@ -309,14 +309,14 @@ test('closing a connection still sends queued output but discards unprocessed in
   assert.equal(a.messages.length, 0);
   assert.equal(a.writes.length, 1);
   assert.equal(a.reason?.code, 'test');
-  a.feed(fromHex('0000000204aa')).advanceTo(1_000_000);
+  a.feed(Uint8Array.fromHex('0000000204aa')).advanceTo(1_000_000);
   assert.equal(a.messages.length, 0);
 });
 
 test('valid messages that precede an invalid one are still delivered', () => {
   const [a, b] = pair();
   exchange(a, b);
-  a.feed(fromHex('0000000204aa' + 'ffffffff'));
+  a.feed(Uint8Array.fromHex('0000000204aa' + 'ffffffff'));
   assert.equal(a.messages.length, 1);
   assert.equal(a.reason?.code, 'frame-too-large');
 });
@@ -335,7 +335,7 @@ test('the error for a closed socket says which phase the session was in', () => 
   exchange(a, b);
   a.connection.handleSocketClosed(new Error('strange'));
   assert.equal(a.collect().reason!.code, 'socket-internal-error');
-  b.feed(fromHex('0000000100'));
+  b.feed(Uint8Array.fromHex('0000000100'));
   b.connection.handleSocketClosed(reset);
   assert.equal(b.collect().reason!.code, 'socket-econnreset');
   assert.equal(b.reason!.byUs, false);

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import {
   deriveSessionKey,
   keyPairFromPrivateKey,
@@ -72,7 +72,7 @@ for (const outbound of [false, true]) {
       const sealed = new LegacyMessageCipher(key, !outbound).seal(encodeUtf8('nonsense'));
       rig.feed(concatBytes(Uint8Array.of(0, 0, 0, sealed.length), sealed));
       assert.equal(rig.connection.state, 'closed');
-      return toHex(rig.written);
+      return rig.written.toHex();
     });
     assert.equal(replies[0], replies[1]);
   });

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { secretboxOpen, secretboxSeal } from '../../../../lib/core/crypto/nacl.ts';
 import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import { decodeFeatures } from '../../../../mesh/peer/handshake-features.ts';
@@ -77,7 +77,7 @@ function sentFeatures(
   const length = new DataView(frame.buffer, frame.byteOffset).getUint32(0);
   const body = frame.subarray(4, 4 + length);
   if (end.session_key === undefined) return decodeFeatures(body);
-  const opened = new LegacyMessageCipher(fromHex(end.session_key), outbound).open(body);
+  const opened = new LegacyMessageCipher(Uint8Array.fromHex(end.session_key), outbound).open(body);
   assert.ok(opened !== null);
   return decodeFeatures(opened);
 }
@@ -86,7 +86,7 @@ for (const item of vectors.cases) {
   for (const outbound of [true, false]) {
     const [self, other] = outbound ? [item.outbound, item.inbound] : [item.inbound, item.outbound];
     // This router cannot take the place of an end that offers only protocol 1, or talks to one.
-    if (self.version === 1 || fromHex(self.writes_hex[0]!)[6] === 1) continue;
+    if (self.version === 1 || Uint8Array.fromHex(self.writes_hex[0]!)[6] === 1) continue;
     for (const chunkBytes of [1, 7, 100_000]) {
       test(`the ${outbound ? 'outbound' : 'inbound'} side completes the recorded Weave Net 2 handshake "${item.name}" when fed ${chunkBytes}-byte chunks`, () => {
         replay(self, other, outbound, chunkBytes);
@@ -97,7 +97,7 @@ for (const item of vectors.cases) {
 
 function replay(self: End, other: End, outbound: boolean, chunkBytes: number): void {
   const rig = rigFor(self, outbound).start();
-  const input = fromHex(other.writes_hex.join(''));
+  const input = Uint8Array.fromHex(other.writes_hex.join(''));
   for (let at = 0; at < input.length; at += chunkBytes) {
     rig.feed(input.subarray(at, at + chunkBytes));
   }
@@ -113,7 +113,7 @@ function replay(self: End, other: End, outbound: boolean, chunkBytes: number): v
   assert.deepEqual(Object.fromEntries(introduction.features), self.features_seen);
   assert.equal(introduction.version, self.version);
   const expectedKey = self.session_key === undefined ? null : self.session_key;
-  assert.equal(introduction.sessionKey && toHex(introduction.sessionKey), expectedKey);
+  assert.equal(introduction.sessionKey?.toHex() ?? null, expectedKey);
   checkMessages(rig, self);
   checkWrites(rig, self, outbound);
 }
@@ -121,7 +121,7 @@ function replay(self: End, other: End, outbound: boolean, chunkBytes: number): v
 /** Checks the delivered messages. Heartbeats are counted but not delivered. */
 function checkMessages(rig: ConnectionRig, self: End): void {
   const delivered = rig.messages.map(({ tag, payload }) =>
-    toHex(concatBytes(Uint8Array.of(tag), payload)),
+    concatBytes(Uint8Array.of(tag), payload).toHex(),
   );
   assert.deepEqual(
     delivered,
@@ -131,7 +131,7 @@ function checkMessages(rig: ConnectionRig, self: End): void {
 }
 
 function checkWrites(rig: ConnectionRig, self: End, outbound: boolean): void {
-  const theirs = fromHex(self.writes_hex.join(''));
+  const theirs = Uint8Array.fromHex(self.writes_hex.join(''));
   const introBytes = rig.written.length;
   assert.deepEqual(
     new Map([...sentFeatures(rig.written, self, outbound)].sort()),
@@ -141,13 +141,13 @@ function checkWrites(rig: ConnectionRig, self: End, outbound: boolean): void {
   const headBytes = 7 + (self.password === '' ? 1 : 33);
   assert.deepEqual(rig.written.subarray(0, headBytes), theirs.subarray(0, headBytes).with(5, 2));
   for (const message of self.messages_after_intro) {
-    const bytes = fromHex(message);
+    const bytes = Uint8Array.fromHex(message);
     rig.connection.send(bytes[0]!, bytes.subarray(1));
   }
   rig.collect();
-  const later = toHex(rig.written.subarray(introBytes));
+  const later = rig.written.subarray(introBytes).toHex();
   assert.ok(later.length > 0);
-  assert.ok(toHex(theirs).endsWith(later));
+  assert.ok(theirs.toHex().endsWith(later));
 }
 
 function checkFailure(rig: ConnectionRig, self: End): void {
@@ -163,17 +163,17 @@ function checkFailure(rig: ConnectionRig, self: End): void {
 
 for (const run of vectors.sealed_frames) {
   test(`encrypted control messages from the ${run.sender_is_outbound ? 'outbound' : 'inbound'} side match the Weave Net 2 vectors`, () => {
-    const key = fromHex(run.session_key);
+    const key = Uint8Array.fromHex(run.session_key);
     const sealer = new LegacyMessageCipher(key, run.sender_is_outbound);
     const opener = new LegacyMessageCipher(key, run.sender_is_outbound);
     for (const message of run.messages) {
-      const plaintext = fromHex(message.plaintext);
-      assert.equal(toHex(sealer.seal(plaintext)), message.sealed);
-      assert.deepEqual(opener.open(fromHex(message.sealed)), plaintext);
+      const plaintext = Uint8Array.fromHex(message.plaintext);
+      assert.equal(sealer.seal(plaintext).toHex(), message.sealed);
+      assert.deepEqual(opener.open(Uint8Array.fromHex(message.sealed)), plaintext);
       assert.deepEqual(
         secretboxOpen(
-          secretboxSeal(plaintext, fromHex(message.nonce), key),
-          fromHex(message.nonce),
+          secretboxSeal(plaintext, Uint8Array.fromHex(message.nonce), key),
+          Uint8Array.fromHex(message.nonce),
           key,
         ),
         plaintext,

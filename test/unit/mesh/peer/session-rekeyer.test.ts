@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { X25519KeyPair } from '../../../../lib/core/crypto/nacl.ts';
 import { MessageCipher } from '../../../../lib/core/crypto/noise.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
@@ -73,7 +73,7 @@ class Endpoint {
     const given = this.actions.flatMap((action) =>
       action.type === 'renew-key' ? [action.key] : [],
     );
-    return toHex(given.at(-1) ?? new Uint8Array(0));
+    return (given.at(-1) ?? new Uint8Array(0)).toHex();
   }
 }
 
@@ -175,7 +175,11 @@ test('closes the session on a malformed, out-of-order, premature or forged rekey
     [new Endpoint(true), message(2, 2, new Uint8Array(0)), 'rekey-invalid'],
   ];
   for (const [{ machine }, payload, code] of faults) {
-    assert.throws(() => machine.handleMessage(payload, 0), { code }, toHex(payload.subarray(0, 8)));
+    assert.throws(
+      () => machine.handleMessage(payload, 0),
+      { code },
+      payload.subarray(0, 8).toHex(),
+    );
   }
   const [asking, asked] = ends();
   exchange(asking, asked, 2, REKEY_INTERVAL_MS);

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import {
   CONTROL_TAG,
@@ -60,17 +60,17 @@ function replay(transcript: Transcript, side: Side, maxVersion: 2 | 3): void {
     rig.advanceTo(event.at_ms);
     if (event.sender === side || event.hex === undefined) continue;
     const isHandshake = rig.connection.state !== 'running';
-    rig.feed(fromHex(event.hex));
+    rig.feed(Uint8Array.fromHex(event.hex));
     if (isHandshake) rig.writes.length = 0;
   }
   assert.equal(rig.connection.state, 'running');
   const theirs = transcript.messages[other(side)];
   assert.deepEqual(Object.fromEntries(rig.introduction!.features), theirs[0]!.features);
   const key = rig.introduction!.sessionKey;
-  assert.equal(key === null ? undefined : toHex(key), transcript.session_key);
+  assert.equal(key === null ? undefined : key.toHex(), transcript.session_key);
 
   const delivered = rig.messages.map(({ tag, payload }) =>
-    toHex(concatBytes(Uint8Array.of(tag), payload)),
+    concatBytes(Uint8Array.of(tag), payload).toHex(),
   );
   const expected = theirs.slice(1).map((message) => message.plaintext_hex);
   assert.deepEqual(
@@ -113,10 +113,11 @@ function rigFor(transcript: Transcript, side: Side, maxVersion: 2 | 3): Connecti
  * recorded stream.
  */
 function reencode(transcript: Transcript, side: Side): void {
-  const stream = fromHex(
+  const stream = Uint8Array.fromHex(
     transcript.tcp.flatMap((event) => (event.sender === side ? [event.hex ?? ''] : [])).join(''),
   );
-  const key = transcript.session_key === undefined ? null : fromHex(transcript.session_key);
+  const key =
+    transcript.session_key === undefined ? null : Uint8Array.fromHex(transcript.session_key);
   const sender = side === 'outbound';
   const codec = new FrameCodec(
     key && {
@@ -131,7 +132,7 @@ function reencode(transcript: Transcript, side: Side): void {
   const again: Uint8Array[] = [];
   transcript.messages[side].forEach((message, index) => {
     const plaintext = codec.decode(input)!;
-    assert.equal(toHex(plaintext), message.plaintext_hex);
+    assert.equal(plaintext.toHex(), message.plaintext_hex);
     if (index === 0) {
       assert.deepEqual(Object.fromEntries(decodeFeatures(plaintext)), message.features);
       again.push(codec.encode(plaintext));
@@ -155,6 +156,6 @@ function recode(plaintext: Uint8Array, expected: Message): Uint8Array {
     const encoded = encodeOverlayControl(decodeOverlayControl(payload)!);
     return concatBytes(Uint8Array.of(tag), encoded);
   }
-  assert.equal(toHex(plaintext), HEARTBEAT_HEX);
+  assert.equal(plaintext.toHex(), HEARTBEAT_HEX);
   return plaintext;
 }

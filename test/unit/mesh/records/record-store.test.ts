@@ -1,7 +1,7 @@
 /** Tests the replicated record store, in which only a record's origin host may publish it. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
@@ -112,9 +112,9 @@ test('the record encoding and signature match an independent Python implementati
   const signed =
     '5a306468459821fed7e4e14b7a1cbcb3ee01b9f577e50301c13e9bbb3811be39' +
     'b866b5449cd325bb57192b45df8374d7535fa8a5561b008612c32d5160901604';
-  assert.equal(toHex(signature), signed);
+  assert.equal(signature.toHex(), signed);
   const [payload] = [...encodeSignedRecords([{ ...page, signature }])] as [Uint8Array];
-  assert.equal(toHex(payload), `0a0000000001090007${'0'.repeat(11)}940${signed}000470616765`);
+  assert.equal(payload.toHex(), `0a0000000001090007${'0'.repeat(11)}940${signed}000470616765`);
 });
 
 test('the highest version of a record wins regardless of arrival order', () => {

@@ -1,7 +1,6 @@
 /** Tests the topology codec against Weave Net 2 payloads and invalid input. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import { GobEncoder, gob } from '../../../../lib/core/gob/index.ts';
 import { splitGobValues } from '../../../../lib/core/gob/split-stream.ts';
@@ -28,14 +27,14 @@ interface GossipVectors {
 for (const { name, hex, peers } of loadVectors<GossipVectors>('topology-gossip.json').cases) {
   test(`decodes and re-encodes the Weave Net 2 topology payload ${name}`, () => {
     const expected = peers.map(fromVector);
-    const decoded = decodeTopology(fromHex(hex));
+    const decoded = decodeTopology(Uint8Array.fromHex(hex));
     assert.deepEqual(
       decoded.map((peer) => peer.name),
       expected.map((peer) => peer.name),
     );
     assert.deepEqual(comparable(decoded), comparable(expected));
     assert.deepEqual(comparable(decodeTopology(encodeTopology(expected))), comparable(expected));
-    const parts = [...splitGobValues(fromHex(hex), 1, 2)];
+    const parts = [...splitGobValues(Uint8Array.fromHex(hex), 1, 2)];
     assert.equal(parts.length, expected.length);
     assert.deepEqual(comparable(parts.flatMap(decodeTopology)), comparable(expected));
     if (expected.length === 0) assert.equal(encodeTopology(expected).length, 0);
@@ -87,7 +86,7 @@ test('the encoding of a peer with one connection matches the example in the wire
     shortId: 1,
     connections: linkMap(links),
   });
-  assert.equal(toHex(encodeTopology([peer])), expected);
+  assert.equal(encodeTopology([peer]).toHex(), expected);
 });
 
 const peerArbitrary = fc.record({

@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex } from '../../../../lib/core/bytes.ts';
 import { DecodeError, ProtocolError } from '../../../../lib/core/errors.ts';
 import { MAX_PEERS } from '../../../../lib/core/limits.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
@@ -88,7 +87,7 @@ for (const item of vectors.cases) {
     const strict = item.name === 'truncated_between_summary_and_connections';
     const randomShortId = item.name === 'collision_lower_name';
     for (const step of item.steps) {
-      const payload = fromHex(step.update_hex);
+      const payload = Uint8Array.fromHex(step.update_hex);
       if (step.error || strict) {
         const before = comparable(topology.peers.values());
         assert.throws(() => topology.applyUpdate(payload), DecodeError);
@@ -121,7 +120,7 @@ test('short peer ID collisions are resolved as in the Weave Net 2 test vectors',
   const { self, self_short_id: shortId, steps } = vectors.short_id_ownership;
   const topology = newTopology({ name: parsePeerName(self), shortId });
   for (const step of steps) {
-    topology.applyUpdate(fromHex(step.update_hex));
+    topology.applyUpdate(Uint8Array.fromHex(step.update_hex));
     for (const [id, owner] of Object.entries(step.owners_after)) {
       const found = topology.shortIds.ownerOf(Number(id));
       assert.equal(found === null ? '' : formatPeerName(found), owner, `${step.name}: ${id}`);

@@ -1,7 +1,6 @@
 /** Tests building flow statistics from the headers of sampled frames. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex } from '../../../../lib/core/bytes.ts';
 import { FLOW_MEASUREMENT_PERIOD_MS, FlowTable } from '../../../../router/data-plane/flow-table.ts';
 
 const MACS = '020000000001020000000002';
@@ -12,8 +11,8 @@ const ICMP6 = `${MACS}86dd6000000003b23a40fd${'00'.repeat(14)}01fd${'00'.repeat(
 
 test('the flow table aggregates sampled frames into per-flow rates and lists the largest flows first', () => {
   const table = new FlowTable(0);
-  table.addSample(fromHex(TCP), 2);
-  for (let i = 0; i < 10; i++) table.addSample(fromHex(ICMP6), 1);
+  table.addSample(Uint8Array.fromHex(TCP), 2);
+  for (let i = 0; i < 10; i++) table.addSample(Uint8Array.fromHex(ICMP6), 1);
   assert.deepEqual(table.busiestFlows(5), [], 'the first period is not over');
   table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(table.busiestFlows(5), [
@@ -26,10 +25,11 @@ test('the flow table aggregates sampled frames into per-flow rates and lists the
 
 test('the flow table records an IP fragment without port numbers and ignores truncated frames', () => {
   const table = new FlowTable(0);
-  const fragment = fromHex(TCP);
+  const fragment = Uint8Array.fromHex(TCP);
   fragment[21] = 100;
   table.addSample(fragment, 1);
-  for (let length = 0; length < 34; length++) table.addSample(fromHex(TCP).subarray(0, length), 1);
+  for (let length = 0; length < 34; length++)
+    table.addSample(Uint8Array.fromHex(TCP).subarray(0, length), 1);
   table.handleTimeout(FLOW_MEASUREMENT_PERIOD_MS);
   assert.deepEqual(
     table.busiestFlows(5).map(({ service }) => service),

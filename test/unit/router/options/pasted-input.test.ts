@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import type { KnownPasswords } from '../../../../lib/api/join/io/join-files.ts';
-import { decodeUtf8, encodeUtf8, toHex } from '../../../../lib/core/bytes.ts';
+import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { SigningKey } from '../../../../lib/core/crypto/host-key.ts';
 import { parseNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
 import { trimArguments } from '../../../../lib/core/pasted-text.ts';
@@ -70,7 +70,7 @@ function readPassword(t: TestContext, text: string, given: Given = {}): string {
 
 function adminWith(text: string): { known: KnownPasswords } {
   const { caSeed, psk } = parseNetworkPassword(encodeUtf8(text));
-  return { known: { text, caKeys: [toHex(new SigningKey(caSeed).publicKey)], psk: toHex(psk) } };
+  return { known: { text, caKeys: [new SigningKey(caSeed).publicKey.toHex()], psk: psk.toHex() } };
 }
 const workerOf = (text: string): Given => ({ known: { ...adminWith(text).known, text: null } });
 

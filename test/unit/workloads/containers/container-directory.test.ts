@@ -5,7 +5,6 @@ import { setImmediate } from 'node:timers/promises';
 import { LocalDnsZone } from '../../../../dns/local-zone.ts';
 import type { DnsNameEntry } from '../../../../dns/name-entry.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
-import { toHex } from '../../../../lib/core/bytes.ts';
 import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type { GossipData } from '../../../../mesh/gossip-channel.ts';
@@ -74,7 +73,7 @@ function createHost(localPeer: PeerName, wallMs = 1) {
 test('summaries have a fixed encoding, and the longest ones fit in a record', () => {
   const bytes = encodeContainerSummaries([summary(2, 'unhealthy')]);
   assert.equal(
-    toHex(bytes),
+    bytes.toHex(),
     `${idOf(2)}03000000020a73686f702d6170702d320473686f7003617070010a2000020c`,
   );
   assert.deepEqual(decodeContainerSummaries(bytes), [summary(2, 'unhealthy')]);

@@ -5,7 +5,6 @@
 
 import { GsoFrame } from '../../../../../fastdp/packet/gso-frame.ts';
 import { TCP, UDP } from '../../../../../fastdp/packet/transport-protocol.ts';
-import { toHex } from '../../../../../lib/core/bytes.ts';
 
 export interface IpFrameSpec {
   /** Whether to build a UDP frame instead of TCP. The TCP-specific fields are then ignored. */
@@ -147,5 +146,5 @@ export function buildGsoFrame(shape: GsoFrameSpec): GsoFrame {
 
 /** Converts frames to hex so that assertion failures are readable. */
 export function hexList(frames: readonly Uint8Array[]): string[] {
-  return frames.map((frame) => toHex(frame));
+  return frames.map((frame) => frame.toHex());
 }

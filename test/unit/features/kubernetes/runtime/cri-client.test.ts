@@ -6,7 +6,6 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { CriClient } from '../../../../../features/kubernetes/runtime/cri-client.ts';
-import { fromHex } from '../../../../../lib/core/bytes.ts';
 
 /**
  * Starts a fake runtime with one handler per method. A handler that returns a string produces a
@@ -49,7 +48,7 @@ async function runtime(
 }
 
 // The messages are written out, so that they check the field numbers in cri.proto.
-const POD_LIST = fromHex(
+const POD_LIST = Uint8Array.fromHex(
   '0a3f0a0361626312140a0377656212057569642d311a0473686f7020022080d8c1a28c34321b0a1377656176652e' +
     '776f726b732f6e6574776f726b120474727565',
 );
@@ -57,7 +56,7 @@ const POD_LIST = fromHex(
 test('the CRI client lists running pods and finds their network namespaces', async (t) => {
   const info = (namespaces: object[]): Uint8Array => {
     const json = JSON.stringify({ pid: 7, runtimeSpec: { linux: { namespaces } } }).padEnd(112);
-    return Buffer.concat([fromHex('12780a04696e666f1270'), Buffer.from(json)]);
+    return Buffer.concat([Uint8Array.fromHex('12780a04696e666f1270'), Buffer.from(json)]);
   };
   const client = await runtime(t, {
     ListPodSandbox: (message) => {

@@ -17,7 +17,6 @@ import {
   encodeTtrpc,
   TtrpcMessageType,
 } from '../../../../../features/kubernetes/runtime/ttrpc-framing.ts';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import { systemClock } from '../../../../../lib/core/clock.ts';
 import { silentLogger } from '../../../../../lib/core/log.ts';
 import { waitFor } from '../../../../support/wait.ts';
@@ -86,7 +85,7 @@ const POD = {
 function take(session: NriSession): (string | Exclude<NriAction, { type: 'write' }>)[] {
   const actions: (string | Exclude<NriAction, { type: 'write' }>)[] = [];
   for (let action = session.pollAction(); action !== null; action = session.pollAction()) {
-    actions.push(action.type === 'write' ? toHex(action.bytes) : action);
+    actions.push(action.type === 'write' ? action.bytes.toHex() : action);
   }
   return actions;
 }
@@ -94,7 +93,7 @@ function take(session: NriSession): (string | Exclude<NriAction, { type: 'write'
 function connected(): NriSession {
   const session = new NriSession('weave-net', 0);
   for (const text of [RUNTIME.registered, RUNTIME.configure, RUNTIME.synchronize]) {
-    session.handleBytes(fromHex(text), 0);
+    session.handleBytes(Uint8Array.fromHex(text), 0);
   }
   take(session);
   return session;
@@ -103,24 +102,24 @@ function connected(): NriSession {
 test('the NRI plugin registers, receives the pod list and is notified when pods start and stop', () => {
   const session = new NriSession('weave-net', 0);
   assert.deepEqual(take(session), [REGISTRATION]);
-  session.handleBytes(fromHex(RUNTIME.registered + RUNTIME.configure), 1);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.registered + RUNTIME.configure), 1);
   assert.deepEqual(take(session), [CONFIGURED]);
-  session.handleBytes(fromHex(RUNTIME.synchronize), 2);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.synchronize), 2);
   const [answer, connected] = take(session);
   assert.equal(answer, done('03'));
   assert.deepEqual(connected, { type: 'connected', runtime: 'fake 1.0' });
-  session.handleBytes(fromHex(RUNTIME.run), 3);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.run), 3);
   assert.deepEqual(take(session), [{ type: 'run', pod: POD, call: 5 }]);
   session.answer(5, null);
   assert.deepEqual(take(session), [done('05')]);
-  session.handleBytes(fromHex(RUNTIME.create), 4);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.create), 4);
   assert.deepEqual(take(session), [{ type: 'create', pod: POD, call: 7 }]);
   session.answer(7, 'the address 198.18.0.7 is taken');
   assert.deepEqual(take(session), [
     '000000010000002f000000250000000702000a230809121f74686520616464726573732031' +
       '39382e31382e302e372069732074616b656e',
   ]);
-  session.handleBytes(fromHex(RUNTIME.stop), 5);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.stop), 5);
   // A stop event is acknowledged immediately.
   assert.deepEqual(take(session), [done('09'), { type: 'stop', pod: POD }]);
 });
@@ -129,14 +128,14 @@ test('the NRI plugin parses messages that arrive one byte at a time', () => {
   const session = new NriSession('weave-net', 0);
   take(session);
   const all = Object.values(RUNTIME).join('');
-  for (const byte of fromHex(all)) session.handleBytes(Uint8Array.of(byte), 1);
+  for (const byte of Uint8Array.fromHex(all)) session.handleBytes(Uint8Array.of(byte), 1);
   const types = take(session).map((action) => (typeof action === 'string' ? 'write' : action.type));
   assert.deepEqual(types, ['write', 'write', 'connected', 'run', 'create', 'write', 'stop']);
 });
 
 test('the NRI plugin handles the StateChange call that runtimes used before NRI 0.12', () => {
   const session = connected();
-  session.handleBytes(fromHex(OLD_RUN), 1);
+  session.handleBytes(Uint8Array.fromHex(OLD_RUN), 1);
   const [action] = take(session);
   assert.ok(typeof action === 'object' && action.type === 'run');
   assert.deepEqual(
@@ -147,14 +146,17 @@ test('the NRI plugin handles the StateChange call that runtimes used before NRI 
 
 test('the NRI plugin accepts a pod whose annotation is not valid UTF-8', () => {
   const session = connected();
-  session.handleBytes(fromHex(RUNTIME.run.replace('77616974120130', '776169741201ff')), 1);
+  session.handleBytes(
+    Uint8Array.fromHex(RUNTIME.run.replace('77616974120130', '776169741201ff')),
+    1,
+  );
   const annotations = new Map([...POD.annotations, ['wait', '\ufffd']]);
   assert.deepEqual(take(session), [{ type: 'run', pod: { ...POD, annotations }, call: 5 }]);
 });
 
 test("the NRI plugin replies before the runtime's deadline and never rejects a pod sandbox", () => {
   const session = connected();
-  session.handleBytes(fromHex(RUNTIME.run), 100);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.run), 100);
   take(session);
   // The runtime's timeout is two seconds.
   assert.equal(session.nextTimeoutMs(), 1500);
@@ -164,12 +166,12 @@ test("the NRI plugin replies before the runtime's deadline and never rejects a p
   assert.deepEqual(take(session), [done('05')]);
   session.answer(5, null);
   assert.deepEqual(take(session), [], 'one answer is enough');
-  session.handleBytes(fromHex(RUNTIME.run), 2000);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.run), 2000);
   take(session);
   session.answer(5, 'no address');
   assert.deepEqual(take(session), [done('05')]);
   // Container creation may fail on timeout, because the kubelet retries it.
-  session.handleBytes(fromHex(RUNTIME.create), 3000);
+  session.handleBytes(Uint8Array.fromHex(RUNTIME.create), 3000);
   take(session);
   session.handleTimeout(4400);
   assert.match(String(take(session)[0]), /0702000a/);
@@ -179,7 +181,7 @@ test("the NRI plugin replies before the runtime's deadline and never rejects a p
 test('closes the NRI connection on a malformed message or a registration timeout', () => {
   const reasonOf = (hex: string): string => {
     const session = connected();
-    session.handleBytes(fromHex(hex), 1);
+    session.handleBytes(Uint8Array.fromHex(hex), 1);
     const last = take(session).at(-1);
     return typeof last === 'object' && last.type === 'closed' ? last.reason : '';
   };
@@ -217,7 +219,11 @@ test('the client reconnects even if a pod is attached after the runtime has gone
   const server = createServer((socket) => {
     socket.on('error', () => {}).resume();
     if (++connections > 1) return;
-    socket.end(fromHex(RUNTIME.registered + RUNTIME.configure + RUNTIME.synchronize + RUNTIME.run));
+    socket.end(
+      Uint8Array.fromHex(
+        RUNTIME.registered + RUNTIME.configure + RUNTIME.synchronize + RUNTIME.run,
+      ),
+    );
   }).listen(socketPath);
   t.after(() => server.close());
   let finishAttach = (): void => {};

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
 import {
   Cpace,
   type CpaceOptions,
@@ -16,9 +16,11 @@ import { scalarMult } from '../../../../../lib/core/crypto/nacl.ts';
 import { DecodeError } from '../../../../../lib/core/errors.ts';
 import { fc } from '../../../../support/fast-check.ts';
 
-const sessionId = fromHex('7e4b4791d6a8ef019b936c79fb7f2c57');
-const channel = fromHex('0b415f696e69746961746f720b425f726573706f6e646572');
-const generator = fromHex('d04bf6d41f6a289632a2e929fa29bebd51092512a7829fdde7d314b62f05a73f');
+const sessionId = Uint8Array.fromHex('7e4b4791d6a8ef019b936c79fb7f2c57');
+const channel = Uint8Array.fromHex('0b415f696e69746961746f720b425f726573706f6e646572');
+const generator = Uint8Array.fromHex(
+  'd04bf6d41f6a289632a2e929fa29bebd51092512a7829fdde7d314b62f05a73f',
+);
 const ISK =
   '6e19b875f7a561d6b3ca3dbb9ef42ac55de3e717881018204b8922b4d5e53bb2' +
   'aa82c300bea7b65d2b671da71922ddf6472301b79bc270adfa8bf413285f2263';
@@ -26,14 +28,18 @@ const ISK =
 const vectorA = (): CpaceOptions => ({
   generator,
   isInitiator: true,
-  secretScalar: fromHex('21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080'),
+  secretScalar: Uint8Array.fromHex(
+    '21b4f4bd9e64ed355c3eb676a28ebedaf6d8f17bdc365995b319097153044080',
+  ),
   associatedData: encodeUtf8('ADa'),
   sessionId,
 });
 const vectorB = (): CpaceOptions => ({
   generator,
   isInitiator: false,
-  secretScalar: fromHex('848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a'),
+  secretScalar: Uint8Array.fromHex(
+    '848b0779ff415f0af4ea14df9dd1d3c29ac41d836c7808896c4eba19c51ac40a',
+  ),
   associatedData: encodeUtf8('ADb'),
   sessionId,
 });
@@ -46,17 +52,17 @@ test('CPace public shares and the session key match the IETF draft test vectors'
   const a = new Cpace(vectorA());
   const b = new Cpace(vectorB());
   assert.equal(
-    toHex(a.publicShare),
+    a.publicShare.toHex(),
     '1d13c89278cdadd826f6d8d7f887701430f8380ddc17611cdd6dc989ce0c9f32',
   );
   assert.equal(
-    toHex(b.publicShare),
+    b.publicShare.toHex(),
     '248cccf6d5cdc3646f0ad593f9e6cef4e69d4945f8372e623512ecea32185623',
   );
   const fromA = a.finish(b.publicShare, encodeUtf8('ADb'));
   const fromB = b.finish(a.publicShare, encodeUtf8('ADa'));
-  assert.equal(toHex(fromA), ISK);
-  assert.equal(toHex(fromB), ISK);
+  assert.equal(fromA.toHex(), ISK);
+  assert.equal(fromB.toHex(), ISK);
 });
 
 test('CPace rejects the low-order shares listed in the IETF draft', () => {
@@ -72,7 +78,7 @@ test('CPace rejects the low-order shares listed in the IETF draft', () => {
   for (const share of weak) {
     const code = 'public-key-invalid';
     assert.throws(
-      () => new Cpace(vectorA()).finish(fromHex(share), encodeUtf8('ADb')),
+      () => new Cpace(vectorA()).finish(Uint8Array.fromHex(share), encodeUtf8('ADb')),
       { code },
       share,
     );
@@ -80,7 +86,9 @@ test('CPace rejects the low-order shares listed in the IETF draft', () => {
 });
 
 test('X25519 ignores the top bit of a public value, as the CPace draft requires', () => {
-  const scalar = fromHex('af46e36bf0527c9d3b16154b82465edd62144c0ac1fc5a18506a2244ba449aff');
+  const scalar = Uint8Array.fromHex(
+    'af46e36bf0527c9d3b16154b82465edd62144c0ac1fc5a18506a2244ba449aff',
+  );
   const results = {
     daffffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff:
       'd8e2c776bbacd510d09fd9278b7edcd25fc5ae9adfba3b6e040e8d3b71b21806',
@@ -94,7 +102,7 @@ test('X25519 ignores the top bit of a public value, as the CPace draft requires'
       '993c6ad11c4c29da9a56f7691fd0ff8d732e49de6250b6c2e80003ff4629a175',
   };
   for (const [point, expected] of Object.entries(results)) {
-    assert.equal(toHex(scalarMult(scalar, fromHex(point))), expected);
+    assert.equal(scalarMult(scalar, Uint8Array.fromHex(point)).toHex(), expected);
   }
 });
 
@@ -123,8 +131,8 @@ test('CPace session keys match if and only if the passwords and associated data 
       assert.deepEqual(b.finish(a.publicShare, encodeUtf8(data)), result);
       const differ = exchange([password, other], [data, 'b']);
       const isk = differ.a.finish(differ.b.publicShare, encodeUtf8('b'));
-      const same = toHex(isk) === toHex(differ.b.finish(differ.a.publicShare, encodeUtf8(data)));
-      assert.equal(same, toHex(encodeUtf8(password)) === toHex(encodeUtf8(other)));
+      const same = isk.toHex() === differ.b.finish(differ.a.publicShare, encodeUtf8(data)).toHex();
+      assert.equal(same, encodeUtf8(password).toHex() === encodeUtf8(other).toHex());
       const changed = exchange([password, password], [data, 'b']);
       const seen = changed.a.finish(changed.b.publicShare, encodeUtf8('c'));
       assert.notDeepEqual(changed.b.finish(changed.a.publicShare, encodeUtf8(data)), seen);
@@ -150,7 +158,7 @@ test('CPace rejects its own public share if an attacker reflects it, and safely 
 });
 
 test('keys derived for different purposes are different', () => {
-  const isk = fromHex(ISK);
+  const isk = Uint8Array.fromHex(ISK);
   assert.notDeepEqual(deriveKey(isk, 'one'), deriveKey(isk, 'two'));
   assert.equal(deriveKey(isk, 'one').length, 32);
 });

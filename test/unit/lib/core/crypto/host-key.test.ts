@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes, encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { concatBytes, encodeUtf8 } from '../../../../../lib/core/bytes.ts';
 import {
   computeHostId,
   formatFingerprint,
@@ -15,7 +15,7 @@ import {
 import type { PeerName } from '../../../../../lib/core/peer-name.ts';
 import { parsePeerName } from '../../../../../lib/core/peer-name.ts';
 
-const SEED = fromHex('4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb');
+const SEED = Uint8Array.fromHex('4ccd089b28ff96da9db6c346ec114e0f5b8a319f35aba624da8cf6ed4fb8a6fb');
 const PUBLIC = '3d4017c3e843895a92b70aa74d1b7ebc9c982ccf2ec4968cc0cd55f12af4660c';
 const SIGNATURE =
   '92a009a9f0d4cab8720e820b5f642540a2b27b5416503f8fb3762223ebdb69da' +
@@ -23,8 +23,8 @@ const SIGNATURE =
 
 test('Ed25519 signatures match the RFC 8032 test vector', () => {
   const key = new HostKey(SEED);
-  assert.equal(toHex(key.publicKey.subarray(0, 32)), PUBLIC);
-  assert.equal(toHex(key.sign('', Uint8Array.of(0x72))), SIGNATURE);
+  assert.equal(key.publicKey.subarray(0, 32).toHex(), PUBLIC);
+  assert.equal(key.sign('', Uint8Array.of(0x72)).toHex(), SIGNATURE);
 });
 
 test('a signature verifies only with the same key, label and content', () => {
@@ -53,7 +53,7 @@ test('signature verification rejects low-order public keys', () => {
     '26e8958fc2b227b045c3f489f2ef98f0d5dfac05d3c63339b13802886d53fc85',
   ];
   for (const hex of weak) {
-    const key = concatBytes(fromHex(hex), new Uint8Array(32));
+    const key = concatBytes(Uint8Array.fromHex(hex), new Uint8Array(32));
     for (let i = 0; i < 20; i++) assert.ok(!isSignedBy(key, signature, 'card', Uint8Array.of(i)));
   }
 });
@@ -63,8 +63,11 @@ test('a host ID is derived from both the public key and the peer name', () => {
   const [name, other] = ['02:00:00:00:00:01', '02:00:00:00:00:02'].map(parsePeerName);
   const id = computeHostId(name as PeerName, publicKey);
   assert.equal(id.length, 16);
-  assert.notEqual(toHex(id), toHex(computeHostId(other as PeerName, publicKey)));
+  assert.notEqual(id.toHex(), computeHostId(other as PeerName, publicKey).toHex());
   assert.match(formatFingerprint(id), /^[a-z2-7]{5}(-[a-z2-7]{5}){3}$/);
   assert.equal(formatFingerprint(new Uint8Array(16)), 'aaaaa-aaaaa-aaaaa-aaaaa');
-  assert.equal(formatFingerprint(fromHex(PUBLIC.slice(0, 32))), 'hvabp-q7iio-evvev-xbktu');
+  assert.equal(
+    formatFingerprint(Uint8Array.fromHex(PUBLIC.slice(0, 32))),
+    'hvabp-q7iio-evvev-xbktu',
+  );
 });

@@ -6,7 +6,6 @@
 import assert from 'node:assert/strict';
 import { createHash } from 'node:crypto';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   generateKemKeyPair,
   KEM_CIPHERTEXT_BYTES,
@@ -38,9 +37,9 @@ function randomFrom(stream: Uint8Array): Random {
 }
 
 test('ML-KEM key generation matches the FIPS 203 test vector', () => {
-  const { publicKey, secretKey } = generateKemKeyPair(randomFrom(fromHex(D + Z)));
+  const { publicKey, secretKey } = generateKemKeyPair(randomFrom(Uint8Array.fromHex(D + Z)));
   assert.equal(createHash('sha3-256').update(publicKey).digest('hex'), HASH);
-  assert.equal(toHex(secretKey.slice(-64)), HASH + Z);
+  assert.equal(secretKey.slice(-64).toHex(), HASH + Z);
 });
 
 test('ML-KEM encapsulation, decapsulation and implicit rejection match the CCTV test vectors', () => {

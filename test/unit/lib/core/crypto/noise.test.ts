@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { encodeUtf8, fromHex, toHex } from '../../../../../lib/core/bytes.ts';
+import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
 import { X25519KeyPair } from '../../../../../lib/core/crypto/nacl.ts';
 import {
   KeyDerivationLabel,
@@ -74,11 +74,11 @@ function createHandshake(vector: Vector, initiator: boolean): NoiseHandshake {
   const psks = given('psks') as readonly string[] | undefined;
   return new NoiseHandshake(parsePattern(vector.protocol_name), {
     isInitiator: initiator,
-    prologue: fromHex(given('prologue') ?? ''),
-    ...(own !== undefined && { localStatic: new X25519KeyPair(fromHex(own)) }),
-    ...(theirs !== undefined && { remoteStatic: fromHex(theirs) }),
-    ...(psks !== undefined && { psks: psks.map(fromHex) }),
-    random: { ...systemRandom, bytes: () => fromHex(given('ephemeral') ?? '') },
+    prologue: Uint8Array.fromHex(given('prologue') ?? ''),
+    ...(own !== undefined && { localStatic: new X25519KeyPair(Uint8Array.fromHex(own)) }),
+    ...(theirs !== undefined && { remoteStatic: Uint8Array.fromHex(theirs) }),
+    ...(psks !== undefined && { psks: psks.map((hex) => Uint8Array.fromHex(hex)) }),
+    random: { ...systemRandom, bytes: () => Uint8Array.fromHex(given('ephemeral') ?? '') },
   });
 }
 
@@ -91,18 +91,18 @@ test('Noise handshake and transport messages match test vectors from other imple
       const from = turn % 2 === 0 ? 0 : 1;
       const to = from === 0 ? 1 : 0;
       if (!ends[0].isComplete) {
-        const message = ends[from].write(fromHex(payload));
-        assert.equal(toHex(message), ciphertext, `${what}, message ${turn}`);
-        assert.equal(toHex(ends[to].read(message)), payload);
+        const message = ends[from].write(Uint8Array.fromHex(payload));
+        assert.equal(message.toHex(), ciphertext, `${what}, message ${turn}`);
+        assert.equal(ends[to].read(message).toHex(), payload);
         return;
       }
       if (ciphers.length === 0) ciphers = ends.map((end) => end.split());
-      const sealed = ciphers[from]?.sealer.seal(fromHex(payload)) as Uint8Array;
-      assert.equal(toHex(sealed), ciphertext, `${what}, message ${turn}`);
-      assert.equal(toHex(ciphers[to]?.opener.open(sealed) as Uint8Array), payload);
+      const sealed = ciphers[from]?.sealer.seal(Uint8Array.fromHex(payload)) as Uint8Array;
+      assert.equal(sealed.toHex(), ciphertext, `${what}, message ${turn}`);
+      assert.equal(ciphers[to]?.opener.open(sealed)?.toHex(), payload);
     });
     assert.deepEqual(ends[0].hash, ends[1].hash);
-    assert.equal(toHex(ends[0].hash), vector.handshake_hash ?? toHex(ends[0].hash), what);
+    assert.equal(ends[0].hash.toHex(), vector.handshake_hash ?? ends[0].hash.toHex(), what);
   }
 });
 
@@ -118,7 +118,7 @@ for (const [name, pattern] of Object.entries({ MEET: NOISE_XX_PATTERN, RENEW: NO
       const values = [...fills[side === 0 ? 'initiator' : 'responder']];
       return new NoiseHandshake(pattern, {
         isInitiator: side === 0,
-        prologue: fromHex(prologue),
+        prologue: Uint8Array.fromHex(prologue),
         localStatic: statics[side],
         ...(pattern.hasPreknownStaticKeys
           ? { remoteStatic: statics[1 - side]?.publicKey as Uint8Array }
@@ -131,10 +131,10 @@ for (const [name, pattern] of Object.entries({ MEET: NOISE_XX_PATTERN, RENEW: NO
       const message = (ends[turn % 2] as NoiseHandshake).write(
         encodeUtf8(payloads[turn] as string),
       );
-      assert.equal(toHex(message), expectedMessage);
+      assert.equal(message.toHex(), expectedMessage);
       (ends[1 - (turn % 2)] as NoiseHandshake).read(message);
     });
-    for (const end of ends) assert.equal(toHex(end.hash), expected.hash);
+    for (const end of ends) assert.equal(end.hash.toHex(), expected.hash);
   });
 }
 
@@ -201,7 +201,7 @@ test("an attacker who steals a host's private key cannot impersonate other peers
   // The attacker can compute the static secret that the victim shares with the other peer. For
   // every other key agreement, it has to use its own key.
   const agreeWith = (key: Uint8Array): Uint8Array =>
-    toHex(key) === toHex(victim.publicKey)
+    key.toHex() === victim.publicKey.toHex()
       ? victim.agreeWith(other.publicKey)
       : attackerKey.agreeWith(key);
   const attacker = renew(true, { publicKey: other.publicKey, agreeWith }, victim);

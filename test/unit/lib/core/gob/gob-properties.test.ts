@@ -3,7 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ByteWriter, concatBytes, fromHex } from '../../../../../lib/core/bytes.ts';
+import { ByteWriter, concatBytes } from '../../../../../lib/core/bytes.ts';
 import { GobMessageDecoder } from '../../../../../lib/core/gob/decoder.ts';
 import { GobDecoder, GobEncoder, gob, type ValueOf } from '../../../../../lib/core/gob/index.ts';
 import {
@@ -99,7 +99,7 @@ test('the gob decoder rejects a truncated stream', () => {
   const decoder = new GobDecoder(bytes);
   decoder.next(gob.string);
   assert.throws(() => decoder.next(gob.string), { code: 'gob-end' });
-  assert.throws(() => decode(fromHex('00'), gob.string), { code: 'gob-message-empty' });
+  assert.throws(() => decode(Uint8Array.fromHex('00'), gob.string), { code: 'gob-message-empty' });
 });
 
 /**
@@ -108,11 +108,11 @@ test('the gob decoder rejects a truncated stream', () => {
  */
 function sliceStream(elementId: string, count: number, body: Uint8Array): Uint8Array {
   const value = new ByteWriter();
-  value.bytes(fromHex('ff8200'));
+  value.bytes(Uint8Array.fromHex('ff8200'));
   writeUint(value, count);
   value.bytes(body);
   const stream = new ByteWriter();
-  stream.bytes(fromHex(`0c${'ff81020102ff820001'}${elementId}0000`));
+  stream.bytes(Uint8Array.fromHex(`0c${'ff81020102ff820001'}${elementId}0000`));
   writeUint(stream, value.length);
   return stream.bytes(value.finish()).finish();
 }
@@ -148,15 +148,17 @@ test('the gob decoder skips recursive types up to a maximum depth', () => {
   // type 65 = struct { F []T66; G uint }, type 66 = slice of itself.
   const schema = gob.struct('S', { G: gob.uint8 });
   const definitions = concatBytes(
-    fromHex('18ff8103010101' + '5301ff82000102010146' + '01ff84000101' + '4701060000' + '00'),
+    Uint8Array.fromHex(
+      '18ff8103010101' + '5301ff82000102010146' + '01ff84000101' + '4701060000' + '00',
+    ),
   );
   definitions[0] = definitions.length - 1;
-  const slice = fromHex('0dff83020102ff840001ff840000');
+  const slice = Uint8Array.fromHex('0dff83020102ff840001ff840000');
   const nested = (depth: number): Uint8Array => {
     const body = concatBytes(
-      fromHex('ff8201'),
+      Uint8Array.fromHex('ff8201'),
       new Uint8Array(depth).fill(1),
-      fromHex('00' + '0107' + '00'),
+      Uint8Array.fromHex('00' + '0107' + '00'),
     );
     return concatBytes(definitions, slice, Uint8Array.of(body.length), body);
   };
@@ -166,11 +168,11 @@ test('the gob decoder skips recursive types up to a maximum depth', () => {
 
 test('the gob decoder skips unknown types that have a custom marshaller', () => {
   // type 65 = struct { T T66; G uint }, type 66 = a GobEncoder (wireType field 4).
-  const struct = fromHex(
+  const struct = Uint8Array.fromHex(
     'ff8103010101' + '5301ff82000102010154' + '01ff84000101' + '4701060000' + '00',
   );
-  const opaque = fromHex('ff83050102ff84000000');
-  const value = fromHex('ff820102aabb010700');
+  const opaque = Uint8Array.fromHex('ff83050102ff84000000');
+  const value = Uint8Array.fromHex('ff820102aabb010700');
   const stream = [struct, opaque, value].map((body) =>
     concatBytes(Uint8Array.of(body.length), body),
   );
@@ -184,7 +186,7 @@ test('the gob decoder limits the number of types in one stream', () => {
       for (let id = 65; id < 3000; id++) {
         const body = new ByteWriter();
         writeUint(body, 2 * id - 1);
-        body.bytes(fromHex('020102ff8200010c0000'));
+        body.bytes(Uint8Array.fromHex('020102ff8200010c0000'));
         decoder.decode(body.finish(), gob.string);
       }
     },

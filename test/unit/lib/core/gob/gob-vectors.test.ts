@@ -4,7 +4,6 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../../../lib/core/errors.ts';
 import { GobDecoder, GobEncoder, gob, type Schema } from '../../../../../lib/core/gob/index.ts';
 import { loadVectors } from '../../../../support/vectors.ts';
@@ -88,7 +87,7 @@ function describe(value: unknown, schema: Schema<unknown>['node']): unknown {
     case 'string':
       return value;
     case 'bytes':
-      return toHex(value as Uint8Array);
+      return (value as Uint8Array).toHex();
     case 'uint':
     case 'int':
       return String(value);
@@ -131,7 +130,7 @@ for (const item of vectors.cases) {
     assert.ok(schemas !== undefined, `no schema for ${key}`);
     for (const hex of [item.hex, item.hex_other_type_ids]) {
       if (hex === undefined) continue;
-      const decoder = new GobDecoder(fromHex(hex));
+      const decoder = new GobDecoder(Uint8Array.fromHex(hex));
       const values: unknown[] = schemas.map((schema) => decoder.next(schema));
       assert.deepEqual(
         values.map((value, i) => describe(value, schemas[i]!.node)),
@@ -144,7 +143,7 @@ for (const item of vectors.cases) {
       values.forEach((value, i) => {
         encoder.encode(schemas[i]!, value);
       });
-      if (hex === item.hex && !hasSkippedFields) assert.equal(toHex(encoder.finish()), hex);
+      if (hex === item.hex && !hasSkippedFields) assert.equal(encoder.finish().toHex(), hex);
     }
   });
 }
@@ -152,7 +151,7 @@ for (const item of vectors.cases) {
 /** Go reports some of these inputs as a plain EOF, whereas this decoder throws a DecodeError. */
 for (const attempt of vectors.decoding_attempts) {
   test(`the gob decoder accepts or rejects the same input as Go: ${attempt.name}`, () => {
-    const decode = () => new GobDecoder(fromHex(attempt.hex)).next(peerSummary);
+    const decode = () => new GobDecoder(Uint8Array.fromHex(attempt.hex)).next(peerSummary);
     if (!attempt.ok) {
       assert.throws(decode, DecodeError);
       return;
@@ -161,7 +160,7 @@ for (const attempt of vectors.decoding_attempts) {
     assert.deepEqual(
       {
         ...value,
-        NameByte: toHex(value.NameByte),
+        NameByte: value.NameByte.toHex(),
         UID: String(value.UID),
         Version: String(value.Version),
       },

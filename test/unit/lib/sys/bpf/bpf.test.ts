@@ -97,7 +97,7 @@ test('the eBPF assembler encodes instructions according to the instruction set s
     .store(2, 10, -4, 3)
     .label('end')
     .exit();
-  const hex = Buffer.from(code.assemble()).toString('hex');
+  const hex = code.assemble().toHex();
   // mov r0, -2; if r0 > 5 goto +1; *(u16*)(r10 - 4) = r3; exit
   const expected = ['b7000000feffffff', '2500010005000000', '6b3afcff00000000', '9500000000000000'];
   assert.equal(hex, expected.join(''));

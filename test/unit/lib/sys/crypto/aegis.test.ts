@@ -7,17 +7,16 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import { loadAegisBackend } from '../../../../../lib/sys/crypto/aegis.ts';
 import { loadAndTestAegisBackend } from '../../../../../lib/sys/crypto/load-aead.ts';
 import { createNodeCryptoBackend } from '../../../../../lib/sys/crypto/node-crypto-aead.ts';
 import { requireAegis } from '../../../../support/requirements.ts';
 import { openAegis } from './libaegis.ts';
 
-const KEY = fromHex(`1001${'00'.repeat(30)}`);
-const NONCE = fromHex(`100002${'00'.repeat(29)}`);
+const KEY = Uint8Array.fromHex(`1001${'00'.repeat(30)}`);
+const NONCE = Uint8Array.fromHex(`100002${'00'.repeat(29)}`);
 const range = (from: number, to: number): string =>
-  toHex(Uint8Array.from({ length: to - from }, (_, i) => from + i));
+  Uint8Array.from({ length: to - from }, (_, i) => from + i).toHex();
 
 /**
  * Each vector lists the associated data, the plaintext (null for a forgery), the ciphertext and the
@@ -45,8 +44,13 @@ const VECTORS: readonly (readonly [string, string | null, string, string])[] = [
 test('libaegis matches the AEGIS-256 test vectors', (t) => {
   if (!requireAegis(t)) return;
   for (const [aad, plaintext, ciphertext, tag] of VECTORS) {
-    const opened = openAegis(KEY, NONCE, fromHex(aad), fromHex(ciphertext + tag));
-    assert.equal(opened && toHex(opened), plaintext, tag);
+    const opened = openAegis(
+      KEY,
+      NONCE,
+      Uint8Array.fromHex(aad),
+      Uint8Array.fromHex(ciphertext + tag),
+    );
+    assert.equal(opened?.toHex() ?? null, plaintext, tag);
   }
 });
 

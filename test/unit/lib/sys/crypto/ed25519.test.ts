@@ -1,7 +1,6 @@
 /** Tests that every Ed25519 backend accepts exactly the same signatures. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { fromHex, toHex } from '../../../../../lib/core/bytes.ts';
 import {
   type Ed25519Backend,
   isSignedBy,
@@ -57,7 +56,7 @@ for (const [name, backend] of Object.entries(BACKENDS)) {
     setEd25519Backend(await loadEd25519Backend(async () => backend));
     const acceptedFor = (message: string): string[] =>
       Object.entries(CASES).flatMap(([title, [key, r, s]]) =>
-        isSignedBy(fromHex(key), fromHex(r + s), message) ? title : [],
+        isSignedBy(Uint8Array.fromHex(key), Uint8Array.fromHex(r + s), message) ? title : [],
       );
     assert.deepEqual(acceptedFor('test'), ['ordinary', 'mixedKeyCofactorless']);
     assert.deepEqual(acceptedFor(''), []);
@@ -68,7 +67,7 @@ test('an Ed25519 library is used only if it passes the self-test', async () => {
   const alsoAccepting =
     ([, r, s]: readonly [string, string, string]): Ed25519Backend =>
     (signature, ...rest) =>
-      toHex(signature) === r + s || verifyEd25519WithOpenSsl(signature, ...rest);
+      signature.toHex() === r + s || verifyEd25519WithOpenSsl(signature, ...rest);
   const correct = alsoAccepting(CASES.ordinary);
   const candidates = [
     null,

@@ -19,7 +19,7 @@ test('a gratuitous ARP packet has the format specified by RFC 5227', () => {
   const memory = new NativeMemory(42);
   const ip = parseIpv4('10.32.0.1');
   writeArpRequest(memory.view, 0, 0x0a0b0c0d0e0f as Mac, ip, ip);
-  assert.equal(Buffer.from(memory.bytes).toString('hex'), ARP_HEX);
+  assert.equal(memory.bytes.toHex(), ARP_HEX);
 });
 
 test('a gratuitous ARP packet reaches the other end of a veth pair', (t) => {

@@ -45,7 +45,7 @@ test("the kernel sends a gratuitous ARP for an interface's address when asked to
   }
   const memory = new NativeMemory(100);
   assert.ok(libc.read(listener, memory.bytes, 100) >= 42);
-  const macBytes = Buffer.from(memory.bytes.subarray(22, 28)).toString('hex');
+  const macBytes = memory.bytes.subarray(22, 28).toHex();
   assert.equal(macBytes, link.mac.replaceAll(':', ''));
   assert.equal(memory.view.getUint32(28), parseIpv4('10.8.0.1'));
   assert.equal(memory.view.getUint32(38), parseIpv4('10.8.0.1'));
