@@ -1,7 +1,8 @@
-/** Explains the ports of a host that the overlay cannot reach, whatever the rules allow. */
+/** Explains the ports that the overlay cannot reach, whatever the rules allow. */
 import type { PortSpec } from '../lib/api/network-policy-endpoints.ts';
-import type { RouterStatusReport } from '../lib/api/status-report.ts';
+import type { PublicationReport, RouterStatusReport } from '../lib/api/status-report.ts';
 import { formatHostLabel, type ResolvedEndpoint } from '../lib/health/find-endpoint.ts';
+import { listLiveRecords } from '../lib/health/list-workloads.ts';
 
 interface Flow {
   readonly source: ResolvedEndpoint;
@@ -10,26 +11,34 @@ interface Flow {
   readonly report: RouterStatusReport;
 }
 
-/** Returns why a flow to a host's overlay address fails, or null for other flows. */
+/** Returns why a flow fails at such a port, or null for other flows. */
 export function describeClosedPort({ source, destination, port, report }: Flow): string | null {
   const hostOf = ({ peer, address }: ResolvedEndpoint): string | null =>
     address === null || report.hosts?.some((host) => host.address === address) ? peer : null;
   const host = hostOf(destination);
-  if (host === null || hostOf(source) === host) return null;
   const [number, protocol] = [port.number ?? 0, port.protocol.toLowerCase()];
   const covers = (range: { protocol: string }, first: number, last: number): boolean =>
     range.protocol === protocol && first <= number && number <= last;
+  const isTarget = ({ target, workload }: PublicationReport): boolean =>
+    workload === undefined
+      ? target === host
+      : listLiveRecords(report.dns).some(
+          ({ origin, address, hostname }) =>
+            origin === target &&
+            address === destination.address &&
+            hostname.toLowerCase() === `${workload}.${report.dns?.domain}`.toLowerCase(),
+        );
 
   const publication = report.publications?.find(
     (each) =>
       covers(each, each.targetPort, each.targetPort + each.last - each.first) &&
       each.server === source.peer &&
-      !each.workload &&
-      each.target === host,
+      isTarget(each),
   );
   if (publication !== undefined)
     return `${publication.to} is published, so it accepts only public clients from its server; use another port`;
 
+  if (host === null || hostOf(source) === host) return null;
   const claims = report.survey?.find(({ peer }) => peer === host)?.claims;
   const label = `port ${number} of ${formatHostLabel(host, report)}`;
   const meshPort = claims?.meshPort ?? report.port;
