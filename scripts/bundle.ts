@@ -106,7 +106,7 @@ const bundleRouterLibraries: Plugin = {
     // The router pushes no metrics, and this module would load Node's TLS and HTTPS modules.
     bundler.onLoad({ filter: /\/prom-client\/lib\/pushgateway\.js$/ }, () => ({ contents: '' }));
     bundler.onLoad({ filter: /\/fastdp\/io\/data-plane-thread\.ts$/ }, ({ path }) => ({
-      contents: readFileSync(path, 'utf8').replace('plane.worker.ts', 'plane.worker.js'),
+      contents: readFileSync(path, 'utf8').replaceAll('plane.worker.ts', 'plane.worker.js'),
       loader: 'ts',
     }));
     // Put the YAML library, which is otherwise required at run time, into the code cache.

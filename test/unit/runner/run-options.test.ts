@@ -11,7 +11,7 @@ test('npm test accepts groups, --only and --thorough in any order', () => {
     groups: ['unit', 'sim'],
     only: 'gob',
     suite: 'explore',
-    minutes: 60,
+    minutes: Infinity,
     mode: 'test',
     allTools: true,
     yes: false,
