@@ -39,7 +39,12 @@ const SOURCES = readdirSync(join(projectRoot, 'test'), {
 const readSource = (file: string): string => readFileSync(join(projectRoot, 'test', file), 'utf8');
 
 test('every test file is either run once by npm run verify, or in the rotation of npm run explore', () => {
-  const all = SOURCES.flatMap((file) => /^(.*)\.test\.ts$/.exec(file)?.[1] ?? []);
+  const scenarios = readdirSync(join(projectRoot, 'test/chaos/scenarios'));
+  const all = SOURCES.flatMap((file) => /^(.*)\.test\.ts$/.exec(file)?.[1] ?? []).flatMap((name) =>
+    name === 'chaos/saved-scenarios'
+      ? scenarios.map((scenario) => `${name}:${scenario.replace('.json', '')}`)
+      : name,
+  );
   const verified = planJobs(filesOf('--verify')).flatMap((job) => job.files);
   const explored = filesOf('--explore').filter(
     (name) => !verified.includes(name) && trialsOf(name).length > 0,

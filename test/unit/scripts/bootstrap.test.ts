@@ -80,7 +80,7 @@ test('only the Node versions that `engines` admits are supported', async () => {
       Object.defineProperty(process, 'versions', { value: { node } });
       return findNodeProblem() === null;
     }).join());
-    Object.defineProperty(process, 'features', { value: { typescript: false } });
+    Object.defineProperty(process.features, 'typescript', { value: false });
     console.log(findNodeProblem());`;
   const { stdout } = await run([process.execPath, '--input-type=module', '--eval', program]);
   assert.equal(stdout, '26.0.0,100.0.0\nThis build of Node 100.0.0 cannot run TypeScript.\n');
