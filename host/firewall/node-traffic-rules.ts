@@ -35,7 +35,7 @@ import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.ts
 import type { HostRulesetInput, NodeAddresses } from './ruleset-input.ts';
 
 export interface RoutedNodes extends NodeAddresses {
-  /** Those of the destinations that another VPN carries, each with that VPN's interface. */
+  /** The destinations that are routed over another VPN, each with that VPN's interface. */
   readonly tunnelled?: readonly { readonly address: Ip; readonly device: string }[];
 }
 

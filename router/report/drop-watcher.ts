@@ -57,7 +57,7 @@ export class DropWatcher {
     this.#readFirewall();
     if (!hadDrops && clock.nowMs() - this.#lastReadingMs < QUIET_INTERVAL_MS) return;
     this.update(await this.#dataPlane.status(), this.#context.runner.status().counters);
-    // This logs a problem that begins or ends while nobody asks for a report.
+    // Listing the problems logs those that have begun or ended since the last status request.
     if (hadDrops) health.list();
   }
 

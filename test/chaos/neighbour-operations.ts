@@ -19,7 +19,7 @@ const canStart = (model: Model, host: Host, name: Neighbour): boolean =>
   // The first login needs the Internet, which an exit node may block.
   (name !== 'tailscale' || host.exit === null);
 
-/** With or without a router, wg-quick takes the traffic of a Tailscale that has started earlier. */
+/** Restarts a running Tailscale around the start of wg-quick, which would take its traffic. */
 function listStartCommands({ id, neighbours }: Host, name: Neighbour): string[] {
   const start = `start_neighbour ${id} ${name}`;
   return name === 'wg_quick' && neighbours.includes('tailscale')

@@ -97,7 +97,7 @@ export class CrowdedHost {
     assert.match(answer, expected, `${where} prints '${answer}' instead of ${expected}`);
   }
 
-  /** Returns the lines of all the host's network settings, whoever owns them. */
+  /** Returns the lines of the host's network settings, including those of other programs. */
   async listSettings(): Promise<string[]> {
     return (await this.machine.ok(SHOW_HOST)).split('\n');
   }
