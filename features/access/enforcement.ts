@@ -8,11 +8,7 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.ts';
 import { TABLES } from '../../host/firewall/layout.ts';
 import type { LinkState } from '../../host/linux/link-state.ts';
-import {
-  type KernelPlan,
-  lastAppliedPlan,
-  type PlanState,
-} from '../../host/reconciler/kernel-plan.ts';
+import type { KernelPlan, PlanState } from '../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { ROOT_DOMAIN } from '../../lib/core/domain-name.ts';
 import { errorText } from '../../lib/core/errors.ts';
@@ -44,12 +40,12 @@ import { createRuleFault, type RuleFault } from './rules/rule-faults.ts';
 import { listSavedRules, type RuleSource } from './rules/rule-source.ts';
 import { BlockedFlowHistory } from './tables/blocked-flow-history.ts';
 import { recordLostVmNames, updateLostVmNames } from './tables/bridge-port-tracker.ts';
+import { DnsAdmissionTracker } from './tables/dns-exception-rules.ts';
 import { RuleTables } from './tables/rule-tables.ts';
 
 const MAX_TEXT_CHARS = 300;
 
 interface AccessPlan extends KernelPlan {
-  readonly rules: readonly AllowRule[];
   /** The addresses and networks for which the tables accept only what a rule allows. */
   readonly protectedTargets: readonly string[];
   /** The guarded addresses that the tables no longer trust. */
@@ -67,6 +63,7 @@ export class Enforcement implements WorkloadRules {
   readonly names: RuleNameTracker;
   readonly denials = new DenialCounter();
   readonly blockedFlows = new BlockedFlowHistory(this.denials);
+  readonly dnsAdmission = new DnsAdmissionTracker();
   /** Whether `FLAT_RULE` is saved. It has no part in the tables. */
   isFlat = false;
   /** The saved rules that restrict a target, sorted. */
@@ -192,11 +189,6 @@ export class Enforcement implements WorkloadRules {
   /** Gives the gate its current openings now, instead of at the plan's next turn. */
   updateGate(): void {
     if (this.#plan !== null) this.#updateGate(this.#plan.state);
-  }
-
-  /** The rules that the kernel's tables enforce. */
-  get appliedRules(): readonly AllowRule[] {
-    return (this.#plan && lastAppliedPlan(this.#plan.state))?.rules ?? [];
   }
 
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
@@ -344,14 +336,15 @@ export class Enforcement implements WorkloadRules {
     grants?.update();
     const releasable = grants?.listReleasable() ?? [];
     if (this.tables === null || this.rules.length === 0)
-      return { tables: [], protectedTargets: [], releasable, rules: [] };
+      return { tables: [], protectedTargets: [], releasable };
     const named = network?.authority && hasDns(network) ? network : null;
-    return { ...this.tables.plan(this.rules, named), releasable, rules: this.rules };
+    return { ...this.tables.plan(this.rules, named), releasable };
   }
 
   #handleApplied({ tables, releasable }: AccessPlan, previous: AccessPlan | null): void {
     const { config, hostDeps } = this.#context;
     this.#parts?.grants?.release(releasable);
+    this.dnsAdmission.handleApplied(tables);
     const hadTables = this.tables !== null || this.#hasOrphanedTables || previous?.tables.length;
     if (tables.length > 0 || this.rules.length > 0 || !hadTables) return;
     this.#hasOrphanedTables = false;

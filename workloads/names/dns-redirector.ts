@@ -20,16 +20,15 @@ import { errorFields } from '../../lib/core/errors.ts';
 import { type Ip, isIpv6, parseIp } from '../../lib/core/ip.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
 import { openInetSocket } from '../../lib/sys/inet-socket.ts';
-import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
 import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
 import type { AddressService } from '../addresses/address-service.ts';
 import type { RegistryContext } from '../registry/registry-runner.ts';
+import { DnsFlowSweeper } from './dns-flow-sweeper.ts';
 import type { DnsConfig } from './options.ts';
 
 /** The kernel does not announce new sockets, so they are polled. */
 const CHECK_INTERVAL_MS = 2000;
 const TRANSPORTS = ['udp', 'tcp'] as const;
-const UDP = 17;
 const ANY_SOURCE = { ip: parseIp('0.0.0.0'), port: 0 };
 
 interface RedirectorContext extends RegistryContext {
@@ -41,8 +40,8 @@ interface RedirectorContext extends RegistryContext {
 export interface OtherDnsServerGuard {
   /** Returns whether other hosts may be sent to another server now. */
   mayYield(): boolean;
-  /** Returns a value that changes after the rules in force have changed. */
-  revision(): unknown;
+  /** Returns a number that grows after each change to the clients that may reach that server. */
+  admissionVersion(): number;
   /** Resolves once workers are admitted only to the endpoints in `exclusive`. */
   apply(): Promise<void>;
 }
@@ -59,13 +58,14 @@ export class DnsRedirector {
   readonly #context: RedirectorContext;
   readonly #server: Pick<DnsServer, 'addresses' | 'port' | 'refresh'>;
   readonly #queue = new SerialQueue();
+  readonly #flows = new DnsFlowSweeper(
+    (address) => !!this.#context.ipam?.client.findOwner(address),
+  );
   #guard: OtherDnsServerGuard | null = null;
   /** The exclusive endpoints that the guard may still admit workers to. */
   #opened: readonly DnsEndpoint[] = [];
   /** The redirected endpoints on which another server listens. */
   #taken: readonly DnsEndpoint[] = [];
-  /** The state for which the conntrack entries were last corrected. */
-  #flowState: unknown = null;
   #isStopped = false;
 
   constructor(
@@ -157,23 +157,16 @@ export class DnsRedirector {
     this.#opened = exclusive;
   }
 
-  /**
-   * Deletes the UDP flows that may lead to the wrong server. NAT applies only to a flow's first
-   * packet, so a client that keeps its socket, as nginx does, would otherwise never move.
-   */
-  #forgetFlows(onOverlay: readonly string[], yielded: readonly DnsEndpoint[]): void {
-    const { dns, env, ipam } = this.#context;
-    const { port } = this.#server;
-    const state = [onOverlay, port, yielded, yielded.length > 0 && this.#guard?.revision()];
-    if (isDeepStrictEqual(state, this.#flowState)) return;
-    this.#flowState = state;
+  #forgetFlows(addresses: readonly string[], yielded: readonly DnsEndpoint[]): void {
+    const { dns, env } = this.#context;
+    const overUdp = yielded.flatMap(({ address, protocol }) => (protocol === 'udp' ? address : []));
     try {
-      Conntrack.deleteFlows(({ protocol, from, to, port: asked, replyPort }) => {
-        if (protocol !== UDP || asked !== dns.listen.clientPort || !onOverlay.includes(to()))
-          return false;
-        // A local workload's flow stays, because its answer may be on the way.
-        const mayMove = has(yielded, { address: to(), protocol: 'udp' });
-        return replyPort() !== port || (mayMove && !ipam?.client.findOwner(from()));
+      this.#flows.sweep({
+        addresses,
+        yielded: overUdp,
+        port: this.#server.port,
+        clientPort: dns.listen.clientPort,
+        admissionVersion: overUdp.length === 0 ? 0 : (this.#guard?.admissionVersion() ?? 0),
       });
     } catch (error) {
       env.log.warn('failed to delete the conntrack entries of DNS clients', errorFields(error));

@@ -7,12 +7,12 @@ import { ALLOW_RULES_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
 import { readOrNull } from '../../../lib/core/io/tolerant-read.ts';
 import type { OtherDnsServerGuard } from '../../../workloads/names/dns-redirector.ts';
 import { type AccessContext, listHostAddresses } from '../context.ts';
-import { DNS_ADDRESS_SET } from '../tables/dns-exception-rules.ts';
+import { DNS_ADDRESS_SET, type DnsAdmissionTracker } from '../tables/dns-exception-rules.ts';
 import type { AdminGate } from './admin-gate.ts';
 
 export function createOtherDnsGuard(
   context: AccessContext,
-  enforcement: { readonly appliedRules: unknown; updateGate(): void },
+  enforcement: { readonly dnsAdmission: DnsAdmissionTracker; updateGate(): void },
   gate: Pick<AdminGate, 'listClosedHosts'>,
 ): OtherDnsServerGuard {
   const { hostDeps, localPeer, sleeve, store } = context;
@@ -29,7 +29,7 @@ export function createOtherDnsGuard(
       if (!isExitNode || !gate.listClosedHosts().includes(localPeer)) return true;
       return listHostAddresses(context).some((each) => protectedTargets.includes(each));
     },
-    revision: () => enforcement.appliedRules,
+    admissionVersion: () => enforcement.dnsAdmission.version,
     async apply() {
       enforcement.updateGate();
       // The data plane's threads answer only after they have handled the earlier messages.

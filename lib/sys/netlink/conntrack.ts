@@ -59,6 +59,9 @@ export interface ConntrackFlow {
   /** The source address and port of the replies, which differ from `to` and `port` after DNAT. */
   replyFrom(): Ip;
   replyPort(): number;
+  /** The destination of the replies, which differs from the flow's source after SNAT. */
+  replyTo(): Ip;
+  replyToPort(): number;
 }
 
 function describeFlow(entry: Entry): ConntrackFlow {
@@ -68,6 +71,8 @@ function describeFlow(entry: Entry): ConntrackFlow {
     const ends = read(tuple, TUPLE_IP);
     return ipFromBytes(ends.get(side[4]) ?? ends.get(side[6]) ?? EMPTY);
   };
+  const portOfReply = (side: number): number =>
+    read(ATTRIBUTE.reply, TUPLE_PROTOCOL).get(side)?.readUInt16BE() ?? 0;
   const transport = read(ATTRIBUTE.original, TUPLE_PROTOCOL);
   return {
     protocol: transport.get(PROTOCOL.number)?.[0] ?? 0,
@@ -75,8 +80,9 @@ function describeFlow(entry: Entry): ConntrackFlow {
     from: () => address(ATTRIBUTE.original, SOURCE),
     to: () => address(ATTRIBUTE.original, DESTINATION),
     replyFrom: () => address(ATTRIBUTE.reply, SOURCE),
-    replyPort: () =>
-      read(ATTRIBUTE.reply, TUPLE_PROTOCOL).get(PROTOCOL.sourcePort)?.readUInt16BE() ?? 0,
+    replyPort: () => portOfReply(PROTOCOL.sourcePort),
+    replyTo: () => address(ATTRIBUTE.reply, DESTINATION),
+    replyToPort: () => portOfReply(PROTOCOL.destinationPort),
   };
 }
 
