@@ -97,7 +97,12 @@ export const allow = defineChangeCommand({
         flag('only print how the file differs from the rules, and exit with 1 if it does'),
       )
       .option('export', flag('print the current rules in the format of --file'))
-      .option('yes', flag('do not ask for confirmation before restricting access to a host'))
+      .option(
+        'yes',
+        flag(
+          'do not ask before restricting another host, or before restricting this one if that cuts connections',
+        ),
+      )
       .conflicts('export', ['FROM', 'remove', 'file', 'check', 'yes'])
       .conflicts('file', ['FROM', 'remove']),
   resultFields: RESULT_FIELDS,

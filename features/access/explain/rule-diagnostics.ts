@@ -3,6 +3,7 @@
  * `weave remove`. Nothing here changes the rules or the tables.
  */
 
+import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
 import type {
   AllowRulesReport,
   RuleTargetProbeResult,
@@ -114,7 +115,8 @@ export class RuleDiagnostics {
     hosts: EndHosts = {},
   ): PolicyExplanationReply | null {
     const { grants } = this.#context;
-    const byRules = this.#explainGate(from, to, port, hosts) ?? this.#explainRules(from, to, port);
+    const byRules =
+      this.#explainGate(from, to, port, hosts) ?? this.#explainRules(from, to, port, hosts);
     const missing = grants?.explain(from) ?? grants?.explain(to);
     if (!missing) return byRules;
     // Whether a missing grant for a name matters depends on the host that applies the rules.
@@ -152,8 +154,13 @@ export class RuleDiagnostics {
     );
   }
 
-  #explainRules(from: string, to: string, port: string): PolicyExplanationReply | null {
-    const { config, names, enforcement, faults } = this.#context;
+  #explainRules(
+    from: string,
+    to: string,
+    port: string,
+    hosts: EndHosts,
+  ): PolicyExplanationReply | null {
+    const { names, enforcement, faults } = this.#context;
     if (names === null) return null;
     // Report the result as unknown if a newer version of Weave Net has published a rule that this
     // version cannot parse. That rule might allow or block the connection.
@@ -165,19 +172,13 @@ export class RuleDiagnostics {
     const { number, protocol } = parsePort(port);
     if (number === null)
       return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
-    const isDns = number === config.dns?.listen.clientPort && ['TCP', 'UDP'].includes(protocol);
-    if (isDns && listHostEntries(this.#context).some(({ data }) => data === target))
-      return {
-        allowed: true,
-        lines: [
-          "allowed, because the router's DNS server is always open; another DNS server on that host needs a rule",
-        ],
-      };
     const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed, isPublished } = evaluator.evaluate(
       evaluator.identityAt(target),
       attempt,
     );
+    const asQuery = isAllowed ? null : this.#explainDnsQuery({ ...attempt, to: target }, hosts);
+    if (asQuery !== null) return asQuery;
     const name = evaluator.displayName(target);
     const service = `${protocol.toLowerCase()}/${number}`;
     const lines =
@@ -196,6 +197,37 @@ export class RuleDiagnostics {
     if (!isAllowed && unenforced.length > 0)
       lines.push(`not enforced on: ${unenforced.join(', ')}`);
     return { allowed: isAllowed, lines };
+  }
+
+  /**
+   * Explains a connection that no rule admits, if it leads to a host's DNS port, where the router
+   * answers it. Only that host knows whether it also runs another DNS server.
+   */
+  #explainDnsQuery(attempt: ConnectionAttempt, hosts: EndHosts): PolicyExplanationReply | null {
+    const { config, names, localPeer } = this.#context;
+    const transport = attempt.protocol.toLowerCase();
+    if (attempt.port !== config.dns?.listen.clientPort || transport === 'sctp') return null;
+    const host = listHostEntries(this.#context).find(({ data }) => data === attempt.to)?.origin;
+    if (host === undefined || names === null) return null;
+    const isOnlyServer =
+      host === localPeer &&
+      names.server.redirector.exclusive.some(
+        ({ address, protocol }) => address === attempt.to && protocol === transport,
+      );
+    if (isOnlyServer || this.#hostOf(attempt.from, hosts.fromHost) === host)
+      return { allowed: true, lines: ["allowed, because the router's DNS server is always open"] };
+    const evaluator = this.#createEvaluator();
+    const name = evaluator.displayName(attempt.to);
+    if (host !== localPeer) {
+      const line = `unknown: the router's DNS server on ${name} is open, but another one there would need a rule; run this trace on ${name} to find out`;
+      return { allowed: null, lines: [line] };
+    }
+    const command = formatAllowCommand(evaluator.suggestRule(attempt), names.domain);
+    const lines = [
+      `${transport}/${attempt.port} is refused: no rule opens the other DNS server on ${name}, so the router answers instead`,
+      `-> to open it, run this on an admin: ${command}`,
+    ];
+    return { allowed: false, lines };
   }
 
   /** Returns whether the rules are known to block this host's pings to an address. */

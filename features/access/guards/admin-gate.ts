@@ -92,12 +92,17 @@ export class AdminGate {
     const isWorker = grants.byWorker.has(hosts.from) && !grants.has(hosts.from, EVERY_SUBJECT);
     if (!isWorker || !this.listClosedHosts().includes(hosts.to)) return null;
     const attempt = { worker: hosts.from, to, protocol: IP_PROTOCOLS[protocol], port };
-    const opening = listOpenings(hosts.to, grants, this.#context).find((each) =>
+    const openings = listOpenings(hosts.to, grants, this.#context).filter((each) =>
       admitsAttempt(each, attempt),
     );
+    const opening = openings.find(({ isUncertain }) => !isUncertain);
     if (opening !== undefined)
       return { allowed: true, lines: [`allowed, because ${opening.reason}`] };
     const [worker, admin] = [hosts.from, hosts.to].map(authority.nicknameOf);
+    if (openings[0] !== undefined) {
+      const line = `unknown: ${openings[0].reason}; run this trace on ${admin} to find out`;
+      return { allowed: null, lines: [line] };
+    }
     const cause = `the admin ${admin} is closed to workers such as ${worker}`;
     const advice = `-> to open it, run this on an admin: ${command}`;
     return config.trustedSubnets.length > 0

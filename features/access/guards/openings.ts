@@ -17,6 +17,8 @@ const INTERNET = ['0.0.0.0/0', '2000::/3'].map(parseCidr);
 export interface ExplainedOpening extends Opening {
   /** Completes the sentence "The connection is allowed, because …". */
   readonly reason: string;
+  /** Whether only the admin itself knows if this opening exists now. */
+  readonly isUncertain?: boolean;
 }
 
 export function listOpenings(
@@ -36,6 +38,7 @@ export function listOpenings(
     const protocol = transport === 'udp' ? IP_PROTOCOLS.UDP : IP_PROTOCOLS.TCP;
     return {
       reason: "a host's DNS port is open unless another DNS server uses it",
+      isUncertain: !isLocal,
       addresses: isLocal ? new Set(own) : addresses,
       ports: { protocol, first: dnsPort as number, last: dnsPort as number },
     };

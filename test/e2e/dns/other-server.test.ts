@@ -139,6 +139,7 @@ e2e('another DNS server shares the overlay address', ['dig', 'dnsmasq'], async (
       return true;
     });
     await waitServer('router', server, APP);
+    assert.match(await home.ok('! weave trace app host1 53/udp'), /no rule opens the other DNS/);
     await home.ok('weave allow --remove host2 host1:53/udp');
     assert.ok(!(await ask(server)).includes('filter'), SAFETY_VIOLATION);
     await waitServer('router', server);

@@ -11,7 +11,7 @@ import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
 import { accessStateSchema } from '../../../../features/access/state.ts';
 import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../../lib/core/containers.ts';
-import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import { testEnv } from '../../../support/env.ts';
 import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.ts';
@@ -42,24 +42,38 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
   ]);
 });
 
-test("a protected host's DNS port is explained as open, but a workload's is not", () => {
+/** Explains a query to the protected host 10.32.0.5, on which only TCP has another DNS server. */
+function explainQuery(tracingPeer: number, from: string, to: string, port: string) {
   const names = new RuleNameTracker(rulesContext({ store: createStore() }));
-  const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
   const table = new DnsNameTable();
-  const entry = toNameEntry(
-    { name: 'host1', data: '10.32.0.5', origin: 1 as PeerName },
-    'weave.local.',
-  );
-  table.merge([{ ...entry, containerId }], true);
+  const host = { name: 'host1', data: '10.32.0.5', origin: 1 as PeerName };
+  const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
+  table.merge([{ ...toNameEntry(host, 'weave.local.'), containerId }], true);
+  const exclusive = [{ address: '10.32.0.5', protocol: 'udp' }] as const;
+  const rules = [parseRule('10.32.0.2', '10.32.0.0/24:53')];
   const diagnostics = new RuleDiagnostics(
     rulesContext({
-      enforcement: { names, rules: [parseRule('any', '10.32.0.0/24:80')] },
-      names: { table },
+      localPeer: tracingPeer as PeerName,
+      enforcement: { names, rules },
+      names: { table, domain: 'weave.local.', server: { redirector: { exclusive } } },
     }),
   );
-  const isAllowed = (to: string, port: string) =>
-    diagnostics.explain('10.32.0.1', to, port)?.allowed;
+  const fromHost = formatPeerName((from === '10.32.0.7' ? 1 : 2) as PeerName);
+  return diagnostics.explain(from, to, port, { fromHost });
+}
+
+test("a protected host's DNS port is explained as open, but a workload's is not", () => {
+  const isAllowed = (to: string, port: string) => explainQuery(1, '10.32.0.1', to, port)?.allowed;
   assert.equal(isAllowed('10.32.0.5', '53/udp'), true);
   assert.equal(isAllowed('10.32.0.5', '54/udp'), false);
   assert.equal(isAllowed('10.32.0.6', '53/udp'), false);
+});
+
+test("another DNS server is explained as closed to other hosts' clients without a rule", () => {
+  const refusal = explainQuery(1, '10.32.0.1', '10.32.0.5', '53');
+  assert.equal(refusal?.allowed, false);
+  assert.match(refusal.lines.join('\n'), /other DNS server.*\n.*weave allow 10\.32\.0\.1.*:53$/);
+  assert.match(`${explainQuery(1, '10.32.0.2', '10.32.0.5', '53')?.lines}`, /^allowed by the rule/);
+  assert.equal(explainQuery(1, '10.32.0.7', '10.32.0.5', '53')?.allowed, true, 'a local workload');
+  assert.equal(explainQuery(2, '10.32.0.1', '10.32.0.5', '53')?.allowed, null, 'on another host');
 });
