@@ -290,7 +290,7 @@ export class HostFirewall {
   }
 
   #inputFor(bridgeLink: LinkState, links: readonly LinkState[]): HostRulesetInput {
-    const { config, routes } = this.#context;
+    const { config, routes, ip, netns } = this.#context;
     const { bridge, http, status } = config;
     const lans = this.#lans;
     const existingBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
@@ -327,6 +327,7 @@ export class HostFirewall {
       localBridges,
       lanBridgeIndexes,
       exposures,
+      siteTunnels: exposures.some(({ open }) => open) ? ip.siteTunnels(netns.host) : [],
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
       lans,
       enabledForwarding: this.#context.forwarding.describe(links),

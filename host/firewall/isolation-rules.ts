@@ -11,7 +11,7 @@
 
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
-import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
+import { type Cidr, isIpv6, isPrivateAddress } from '../../lib/core/ip.ts';
 import { renderForeignSource } from './foreign-source-flags.ts';
 import { MARK_BITS, PRIORITY_TAGS, stage } from './layout.ts';
 import { IIF, type NftChains, OIF, toIndexKey } from './nft-table-spec.ts';
@@ -44,9 +44,29 @@ const listLanDevices = ({ lans }: HostRulesetInput): string[] => [
   ...new Set(lans.unmasqueraded?.flatMap(({ device }) => device ?? [])),
 ];
 
-/** Returns expressions that match the subnets that `weave expose` has opened. */
-const toOpenSubnets = ({ exposures }: HostRulesetInput): string[] =>
-  matchNetworks('daddr', cidrsOf(exposures.filter(({ open }) => open)));
+/** The hardware type of WireGuard and TUN interfaces. Source: linux/if_arp.h. */
+const ARPHRD_NONE = 0xfffe;
+
+/**
+ * Returns expressions that match the traffic that `weave expose` admits. A VPN's provider, at the
+ * far end of a tunnel to the Internet, reaches only the subnets that are meant to be public.
+ * Tailscale applies its own access rules, even while it uses an exit node.
+ */
+function toOpenSubnets({ exposures, siteTunnels = [] }: HostRulesetInput): string[] {
+  const isPublic = ({ cidr, masquerade }: ExposedHostAddress): boolean =>
+    !masquerade && !isPrivateAddress(cidr.address);
+  const open = exposures.filter((each) => each.open);
+  const interfaces = [
+    `meta iiftype != ${ARPHRD_NONE}`,
+    ...['tailscale*', ...siteTunnels].map((name) => `iifname "${name}"`),
+  ];
+  return [
+    ...matchNetworks('daddr', cidrsOf(open.filter(isPublic))),
+    ...matchNetworks('daddr', cidrsOf(open.filter((each) => !isPublic(each)))).flatMap((to) =>
+      interfaces.map((from) => `${to} ${from}`),
+    ),
+  ];
+}
 
 const formatContainerBridges = ({ containerBridges }: HostRulesetInput): string =>
   `{ "${containerBridges.join('", "')}" }`;

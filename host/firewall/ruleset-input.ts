@@ -117,6 +117,8 @@ export interface HostRulesetInput {
   /** The port on which the DNS server listens, or null if DNS is disabled. */
   readonly dnsPort: number | null;
   readonly exposures: readonly ExposedHostAddress[];
+  /** The VPN interfaces that do not lead to the Internet, which `weave expose` admits. */
+  readonly siteTunnels?: readonly string[];
   /** The addresses of the host's interfaces other than the overlay bridge. */
   readonly otherAddresses: readonly Cidr[];
   /** The bridge's addresses, including those that another program has added. */

@@ -27,7 +27,7 @@ import {
   type RouteState,
 } from './link-state.ts';
 import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.ts';
-import { readTunnelRoutes } from './other-tunnels.ts';
+import { readSiteTunnels, readTunnelRoutes } from './other-tunnels.ts';
 import { syncOverlayRoutes } from './overlay-routes.ts';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.ts';
 
@@ -65,6 +65,10 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0) {
     link: readLink,
     routes: readRoutes,
     vpnRoutes: readVpnRoutes,
+    siteTunnels: (netns: NetnsHandle): string[] =>
+      withNetlink(netns, (netlink) =>
+        readSiteTunnels(netlink, monitorOf(netns).interfaces().links),
+      ),
     egressDevice: readEgressDevice,
     pinMtu: setFixedBridgeMtu,
     syncOverlayRoutes,

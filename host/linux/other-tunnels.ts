@@ -1,6 +1,6 @@
 /** Reads the routes of other programs' VPNs, which often keep them outside the main table. */
 import { cidrListIncludesCidr } from '../../lib/core/cidr-validation.ts';
-import { type Cidr, FAMILIES, networkOf } from '../../lib/core/ip.ts';
+import { type Cidr, FAMILIES, isLinkLocal, networkOf } from '../../lib/core/ip.ts';
 import type { RouteChange } from '../../lib/sys/netlink/route-events.ts';
 import { BUILTIN_ROUTING_TABLE_IDS, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.ts';
 import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
@@ -25,6 +25,24 @@ export const isVpnTunnel = ({ kind, mac }: Pick<NetlinkLink, 'kind' | 'mac'>): b
 export const isSpecificRoute = ({ destination }: { readonly destination: Cidr }): boolean =>
   destination.prefixLength > 1;
 
+/** Returns the tunnels' routes in the tables that apply to all traffic. */
+function readAllRoutes(netlink: RouteNetlink, tunnels: readonly NetlinkLink[]): TunnelRoute[] {
+  if (tunnels.length === 0) return [];
+  return FAMILIES.flatMap((family) => {
+    const rules = netlink.rules(family).filter((rule) => !rule.action && isCatchAll(rule));
+    const tables = new Set([RT_TABLE_MAIN, ...rules.map(({ table }) => table)]);
+    return [...tables]
+      .filter((table) => !isOwnTable(table))
+      .flatMap((table) =>
+        tunnels.flatMap(({ index, name }) =>
+          netlink
+            .routes(family, table, index)
+            .map(({ destination }) => ({ destination, device: name, table })),
+        ),
+      );
+  });
+}
+
 /**
  * Returns the routes over VPN tunnels that apply to all traffic, except default routes. It leaves
  * out the copies of this host's own subnets that Tailscale adds while it uses an exit node.
@@ -39,21 +57,21 @@ export function readTunnelRoutes(
     .addresses()
     .filter(({ interfaceIndex }) => !tunnels.some(({ index }) => index === interfaceIndex))
     .map(networkOf);
-  const routes = FAMILIES.flatMap((family) => {
-    const rules = netlink.rules(family).filter((rule) => !rule.action && isCatchAll(rule));
-    const tables = new Set([RT_TABLE_MAIN, ...rules.map(({ table }) => table)]);
-    return [...tables]
-      .filter((table) => !isOwnTable(table))
-      .flatMap((table) =>
-        tunnels.flatMap(({ index, name }) =>
-          netlink
-            .routes(family, table, index)
-            .map(({ destination }) => ({ destination, device: name, table })),
-        ),
-      );
-  });
-  return routes.filter(
+  return readAllRoutes(netlink, tunnels).filter(
     (route) => isSpecificRoute(route) && !cidrListIncludesCidr(attached, route.destination),
+  );
+}
+
+/**
+ * Returns the names of the VPN tunnels that lead to particular networks, and not to the Internet.
+ * A VPN that leaves out the private ranges has no default route, but routes such as 32.0.0.0/3.
+ */
+export function readSiteTunnels(netlink: RouteNetlink, links: readonly NetlinkLink[]): string[] {
+  const routes = readAllRoutes(netlink, links.filter(isVpnTunnel)).filter(
+    ({ destination }) => !isLinkLocal(destination),
+  );
+  return [...Map.groupBy(routes, ({ device }) => device)].flatMap(([device, own]) =>
+    own.some(({ destination }) => destination.prefixLength <= 3) ? [] : device,
   );
 }
 

@@ -32,6 +32,10 @@ e2e("Tailscale's devices reach workloads through a host", NEIGHBOUR_PROGRAMS, as
     `set -e; tailscale() { ${NEIGHBOURS_SCRIPT} tailscale "$@"; }\n${commands}`,
   );
   await home.probe({ from: 'provider', call: 'tailscale set --accept-routes', expected: /^/ });
+  const countDenied = async (): Promise<number> => {
+    const counter = await home.machine.ok('nft list counter inet weave outsider-denied');
+    return Number(/packets (\d+)/.exec(counter)?.[1]);
+  };
   for (const [{ machine }, number] of [
     [server, 1],
     [home, 3],
@@ -43,6 +47,11 @@ e2e("Tailscale's devices reach workloads through a host", NEIGHBOUR_PROGRAMS, as
       await home.probe({ from: 'provider', call: `ask ${address} 7000`, expected });
       return true;
     });
+    // The same machine gets no further as the provider of the home's Internet VPN.
+    const deniedBefore = await countDenied();
+    const call = `ask_through_wg_quick 3 ${address} 7000`;
+    await home.probe({ from: 'provider', call, expected: /^closed$/ });
+    assert.ok((await countDenied()) > deniedBefore);
   }
   await removeContainers(hosts.map(({ machine }) => machine));
 });

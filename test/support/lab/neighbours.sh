@@ -128,6 +128,14 @@ END
 
 stop_wg_quick() { wg-quick down "$FILES/wg0.conf" &>"$FILES/wg0.log" || ! cat "$FILES/wg0.log"; }
 
+# Like `ask`, from the provider through a host's tunnel: NUMBER ADDRESS PORT
+ask_through_wg_quick() {
+  wg set provider peer "$(private_key "$1" | wg pubkey)" allowed-ips "172.29.0.$1/32,$2/32"
+  ip route add "$2" dev provider table 100
+  ip rule add priority 100 to "$2" table 100
+  ask "$2" "$3"
+}
+
 show_wg_quick() {
   ip rule | grep -e 'lookup 51820' -e 'from all lookup main suppress_prefixlength 0 *$'
   ip route show table 51820

@@ -166,7 +166,11 @@ const BUSY_HOST: Partial<HostRulesetInput> = {
   apiPorts: [6784],
   dnsPort: 6787,
   canUntrackVxlan: true,
-  exposures: ['10.2.1.1/24', '10.2.2.1/24', 'fd00:2::1/108'].map((cidr) => exposure(cidr, true)),
+  exposures: ['10.2.1.1/24', '10.2.2.1/24', 'fd00:2::1/108'].map((cidr, at) => ({
+    ...exposure(cidr, true),
+    open: at > 0,
+  })),
+  siteTunnels: ['office'],
   neighbours: [parseIp('192.0.2.2'), parseIp('2001:db8::2')],
   trustedSubnets: [parseCidr('198.51.100.0/24'), parseCidr('2001:db8:1::/48')],
   dnsRedirect: { addresses: ['10.2.1.1', 'fd00:2::1'], port: 6787, clientPort: 53 },
