@@ -133,7 +133,7 @@ type Times = ReadonlyMap<string, number>;
 async function timeAll(admin: WholeHost, worker: WholeHost, size: string): Promise<Times> {
   const samples = new Map<string, number[]>();
   const add = (name: string, ms: number): void => {
-    samples.set(name, [...(samples.get(name) ?? []), ms]);
+    samples.getOrInsert(name, []).push(ms);
   };
   for (let round = 1; round <= Number(options.rounds); round++) {
     const joinMs = await timeJoin(admin, worker);
@@ -163,23 +163,19 @@ async function grow(admin: WholeHost): Promise<void> {
 
 /** Returns the times on the small and on the large network. */
 async function measure(dist: string): Promise<[Times, Times]> {
-  const lab = new Lab();
-  try {
-    const { machines } = await bootDockerHosts(lab, 2);
-    const [admin, worker] = machines as [WholeHost, WholeHost];
-    for (const machine of machines) machine.installPrograms(dist);
-    await admin.importBusyboxImages();
-    await admin.ok(`set -e; weave launch; ip netns add w1; weave attach --name w1 w1
+  using lab = new Lab();
+  const { machines } = await bootDockerHosts(lab, 2);
+  const [admin, worker] = machines as [WholeHost, WholeHost];
+  for (const machine of machines) machine.installPrograms(dist);
+  await admin.importBusyboxImages();
+  await admin.ok(`set -e; weave launch; ip netns add w1; weave attach --name w1 w1
       weave expose --closed | cut -d' ' -f1 >/run/dns
       echo ${dist}/workloads/cni/plugin/weave-net.cjs >/run/cni-plugin
       docker network create plain
       docker network create -d weavemesh --ipam-driver weavemesh mesh`);
-    const small = await timeAll(admin, worker, 's');
-    await grow(admin);
-    return [small, await timeAll(admin, worker, 'l')];
-  } finally {
-    lab.close();
-  }
+  const small = await timeAll(admin, worker, 's');
+  await grow(admin);
+  return [small, await timeAll(admin, worker, 'l')];
 }
 
 const BASELINES: Readonly<Record<string, string>> = {

@@ -76,43 +76,33 @@ function dataPlaneSeconds(hosts: readonly Host[]): number {
 }
 
 async function measureSpeed(lanes: number): Promise<Measurements> {
-  const network = new BenchNetwork({ jumbo: false }, '');
+  using network = new BenchNetwork({ jumbo: false }, '');
   const { lab } = network;
-  try {
-    const hosts = network.hosts.map(
-      ({ index, netns, address }) => new Host(lab, index, netns, [address]),
-    ) as [Host, Host];
-    await startMesh(hosts, routerWith(lanes));
-    await waitLanes(hosts, lanes);
-    const system = { from: plugWorkload(hosts[0], 1), to: plugWorkload(hosts[1], 2), pids: [] };
-    await startTcpServer(lab, system);
-    await measureTcp(lab, system, Number(values.streams), WARM_UP_SECONDS);
-    const counted = countLanes(hosts[1]);
-    const before = dataPlaneSeconds(hosts);
-    const tcp = await measureTcp(lab, system, Number(values.streams), SECONDS + 1);
-    const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
-    const bytes = (await counted()).slice(0, lanes + 1);
-    const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
-    // Measure only the sender's throughput. A firewall rule on the receiving host counts and drops
-    // the traffic, so that the receiving router does not compete with the sender for CPU time.
-    const flood = async (seconds: number): Promise<number> => {
-      const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
-      const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
-      await system.from.exec([
-        process.execPath,
-        UDP_AGENT_PATH,
-        'send',
-        system.to.address,
-        ...load,
-      ]);
-      return (((await dropped())[0] ?? 0) * 8) / seconds / 1e9;
-    };
-    await flood(2);
-    const alone = await flood(SECONDS);
-    return { gbits: tcp.megabits / 1000, cost, resent: tcp.resentPercent, share, alone };
-  } finally {
-    network.close();
-  }
+  const hosts = network.hosts.map(
+    ({ index, netns, address }) => new Host(lab, index, netns, [address]),
+  ) as [Host, Host];
+  await startMesh(hosts, routerWith(lanes));
+  await waitLanes(hosts, lanes);
+  const system = { from: plugWorkload(hosts[0], 1), to: plugWorkload(hosts[1], 2), pids: [] };
+  await startTcpServer(lab, system);
+  await measureTcp(lab, system, Number(values.streams), WARM_UP_SECONDS);
+  const counted = countLanes(hosts[1]);
+  const before = dataPlaneSeconds(hosts);
+  const tcp = await measureTcp(lab, system, Number(values.streams), SECONDS + 1);
+  const cost = (dataPlaneSeconds(hosts) - before) / tcp.gigabytes;
+  const bytes = (await counted()).slice(0, lanes + 1);
+  const share = (Math.min(...bytes) * bytes.length) / bytes.reduce((sum, each) => sum + each);
+  // Measure only the sender's throughput. A firewall rule on the receiving host counts and drops
+  // the traffic, so that the receiving router does not compete with the sender for CPU time.
+  const flood = async (seconds: number): Promise<number> => {
+    const dropped = setFirewall(hosts[1], 'meta length > 20000 counter drop');
+    const load = [UDP_PORTS, UDP_BYTES, seconds, 0, UDP_GROUP].map(String);
+    await system.from.exec([process.execPath, UDP_AGENT_PATH, 'send', system.to.address, ...load]);
+    return (((await dropped())[0] ?? 0) * 8) / seconds / 1e9;
+  };
+  await flood(2);
+  const alone = await flood(SECONDS);
+  return { gbits: tcp.megabits / 1000, cost, resent: tcp.resentPercent, share, alone };
 }
 
 /**
@@ -121,20 +111,16 @@ async function measureSpeed(lanes: number): Promise<Measurements> {
  * about 0.2 s to notice that the streams have resumed, and that time is included in each result.
  */
 async function measureFaults(lanes: number): Promise<Measurements> {
-  const lab = new Lab();
-  try {
-    const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
-    await startMesh([h1, h2, h3], routerWith(lanes));
-    for (const other of [h2, h3]) await waitLanes([h1, other], lanes);
-    const moving = plugWorkload(h2, 2);
-    const streams = await startStreams(plugWorkload(h1, 1), moving);
-    await moveWorkload(moving, h3);
-    const move = (await streams.moved()) / 1000;
-    setFirewall(h3, 'udp dport >= 6804 drop');
-    return { move, closed: (await streams.moved()) / 1000 };
-  } finally {
-    lab.close();
-  }
+  using lab = new Lab();
+  const [h1, h2, h3] = switchedHosts(lab, 3).hosts as [Host, Host, Host];
+  await startMesh([h1, h2, h3], routerWith(lanes));
+  for (const other of [h2, h3]) await waitLanes([h1, other], lanes);
+  const moving = plugWorkload(h2, 2);
+  const streams = await startStreams(plugWorkload(h1, 1), moving);
+  await moveWorkload(moving, h3);
+  const move = (await streams.moved()) / 1000;
+  setFirewall(h3, 'udp dport >= 6804 drop');
+  return { move, closed: (await streams.moved()) / 1000 };
 }
 
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));

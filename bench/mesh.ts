@@ -104,37 +104,33 @@ async function transfer(from: Workload, to: Workload, seconds: number): Promise<
 }
 
 async function measure(contender: Contender, sealed: boolean, seconds: number): Promise<Round> {
-  const lab = new Lab();
-  try {
-    const kinds = [contender.kind, contender.kind];
-    const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
-    const [h1, h2] = hosts;
-    const start = sealed ? { password: PASSWORD } : {};
-    const startMs = Math.min(await h1.startRouter(start), await h2.startRouter(start));
-    const handshakeMs = await timeHandshake(h2, h1);
-    await holdFor(IDLE_MS);
-    const idleMegabytes = h1.residentBytes() / 1024 / 1024;
-    const [w1, w2] = hosts.map((host, index) =>
-      Workload.plug(host, `w${index + 1}`, `10.40.0.${index + 1}/16`, WORKLOAD_MTU),
-    ) as [Workload, Workload];
-    await waitFor('ping reply', 10_000, () => w1.reaches(w2.address));
-    const cpuBefore = h1.cpuSeconds() + h2.cpuSeconds();
-    const { megabits, retransmits } = await transfer(w1, w2, seconds);
-    const routerCpus = (h1.cpuSeconds() + h2.cpuSeconds() - cpuBefore) / (seconds + 1);
-    const contenderLabel = contender.label;
-    return {
-      contender: contenderLabel,
-      sealed,
-      startMs,
-      handshakeMs,
-      idleMegabytes,
-      megabits,
-      routerCpus,
-      retransmits,
-    };
-  } finally {
-    lab.close();
-  }
+  using lab = new Lab();
+  const kinds = [contender.kind, contender.kind];
+  const hosts = switchedHosts(lab, 2, { kinds }).hosts as [Host, Host];
+  const [h1, h2] = hosts;
+  const start = sealed ? { password: PASSWORD } : {};
+  const startMs = Math.min(await h1.startRouter(start), await h2.startRouter(start));
+  const handshakeMs = await timeHandshake(h2, h1);
+  await holdFor(IDLE_MS);
+  const idleMegabytes = h1.residentBytes() / 1024 / 1024;
+  const [w1, w2] = hosts.map((host, index) =>
+    Workload.plug(host, `w${index + 1}`, `10.40.0.${index + 1}/16`, WORKLOAD_MTU),
+  ) as [Workload, Workload];
+  await waitFor('ping reply', 10_000, () => w1.reaches(w2.address));
+  const cpuBefore = h1.cpuSeconds() + h2.cpuSeconds();
+  const { megabits, retransmits } = await transfer(w1, w2, seconds);
+  const routerCpus = (h1.cpuSeconds() + h2.cpuSeconds() - cpuBefore) / (seconds + 1);
+  const contenderLabel = contender.label;
+  return {
+    contender: contenderLabel,
+    sealed,
+    startMs,
+    handshakeMs,
+    idleMegabytes,
+    megabits,
+    routerCpus,
+    retransmits,
+  };
 }
 
 type Measure = 'startMs' | 'handshakeMs' | 'idleMegabytes' | 'megabits' | 'routerCpus';

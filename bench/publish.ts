@@ -71,49 +71,43 @@ async function startTunnel(lab: Lab, home: Host, server: Host): Promise<void> {
 
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
 console.log(runSync(['sh', '-c', 'ssh -V 2>&1']).trim());
-const lab = new Lab();
-try {
-  const { home, server, client } = await createPublishedHome(lab);
-  const run = async (...argv: string[]): Promise<string> => {
-    const timeoutMs = Number(values.seconds) * 1000 + 30_000;
-    const { code, stdout, stderr } = await lab.exec(client, argv, { timeoutMs });
-    if (code !== 0) throw new Error(`${argv[0]} failed: ${stderr}${stdout}`);
-    return stdout;
-  };
-  const services = { bulk: ['iperf3', '-s'], echo: [process.execPath, '-e', ECHO_SERVICE] };
-  for (const name of ['bulk', 'echo'] as const) {
-    const port = PORTS[name];
-    await waitForTcpListener(name, lab.start(home.netns, services[name], { label: name }), port);
-    await home.weaveOk('publish', `${server.nickname}:${port}`, `${home.nickname}:${port}`);
-  }
-  await startTunnel(lab, home, server);
-  const transfer = async (offset: number, ...flags: string[]): Promise<number> => {
-    const target = ['-c', PUBLIC, '-p', `${PORTS.bulk + offset}`];
-    const { end } = JSON.parse(
-      await run('iperf3', '-J', '-t', values.seconds, ...target, ...flags),
-    );
-    return end.sum_received.bits_per_second / 1e6;
-  };
-  const tests: Record<string, (offset: number) => Promise<number>> = {
-    'upload, Mbit/s': (offset) => transfer(offset),
-    'download, Mbit/s': (offset) => transfer(offset, '-R'),
-    'connections per second': async (offset) => {
-      const words = [PUBLIC, `${PORTS.echo + offset}`, values.seconds];
-      return Number(await run(process.execPath, '-e', ECHO_CLIENT, ...words));
-    },
-  };
-  const targets = [];
-  for (const [what, measure] of Object.entries(tests)) {
-    const ratios: number[] = [];
-    for (let round = 1; round <= Number(values.rounds); round++) {
-      const [ours, tunnel] = [await measure(0), await measure(1)];
-      console.log(`${what}: Weave Net ${ours.toFixed(0)}, OpenSSH ${tunnel.toFixed(0)}`);
-      ratios.push(ours / tunnel);
-    }
-    targets.push(atLeast(`${what}, relative to OpenSSH`, RATIO_LIMITS, median(ratios)));
-  }
-  console.log(formatTargets(targets));
-  if (values.check && hasRegression(targets)) process.exitCode = 1;
-} finally {
-  lab.close();
+using lab = new Lab();
+const { home, server, client } = await createPublishedHome(lab);
+const run = async (...argv: string[]): Promise<string> => {
+  const timeoutMs = Number(values.seconds) * 1000 + 30_000;
+  const { code, stdout, stderr } = await lab.exec(client, argv, { timeoutMs });
+  if (code !== 0) throw new Error(`${argv[0]} failed: ${stderr}${stdout}`);
+  return stdout;
+};
+const services = { bulk: ['iperf3', '-s'], echo: [process.execPath, '-e', ECHO_SERVICE] };
+for (const name of ['bulk', 'echo'] as const) {
+  const port = PORTS[name];
+  await waitForTcpListener(name, lab.start(home.netns, services[name], { label: name }), port);
+  await home.weaveOk('publish', `${server.nickname}:${port}`, `${home.nickname}:${port}`);
 }
+await startTunnel(lab, home, server);
+const transfer = async (offset: number, ...flags: string[]): Promise<number> => {
+  const target = ['-c', PUBLIC, '-p', `${PORTS.bulk + offset}`];
+  const { end } = JSON.parse(await run('iperf3', '-J', '-t', values.seconds, ...target, ...flags));
+  return end.sum_received.bits_per_second / 1e6;
+};
+const tests: Record<string, (offset: number) => Promise<number>> = {
+  'upload, Mbit/s': (offset) => transfer(offset),
+  'download, Mbit/s': (offset) => transfer(offset, '-R'),
+  'connections per second': async (offset) => {
+    const words = [PUBLIC, `${PORTS.echo + offset}`, values.seconds];
+    return Number(await run(process.execPath, '-e', ECHO_CLIENT, ...words));
+  },
+};
+const targets = [];
+for (const [what, measure] of Object.entries(tests)) {
+  const ratios: number[] = [];
+  for (let round = 1; round <= Number(values.rounds); round++) {
+    const [ours, tunnel] = [await measure(0), await measure(1)];
+    console.log(`${what}: Weave Net ${ours.toFixed(0)}, OpenSSH ${tunnel.toFixed(0)}`);
+    ratios.push(ours / tunnel);
+  }
+  targets.push(atLeast(`${what}, relative to OpenSSH`, RATIO_LIMITS, median(ratios)));
+}
+console.log(formatTargets(targets));
+if (values.check && hasRegression(targets)) process.exitCode = 1;

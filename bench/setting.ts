@@ -148,6 +148,10 @@ export class BenchNetwork {
     this.lab.close();
   }
 
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
   #plug(host: BenchHost): string {
     const netns = this.lab.addNetns(`w${host.index}`);
     const mtu = this.workloadMtu;

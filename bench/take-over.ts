@@ -60,7 +60,7 @@ class CpuRecorder {
     } catch {
       // The process or one of its threads has exited.
     }
-    const cpuMs = [...this.#threadMs.values()].reduce((sum, ms) => sum + ms, this.#childrenMs);
+    const cpuMs = this.#threadMs.values().reduce((sum, ms) => sum + ms, this.#childrenMs);
     this.#samples.push({ atMs: Date.now(), cpuMs });
   }
 
@@ -93,44 +93,36 @@ async function measureTakeOver(host: Host, peer: Host, ping: PingStream): Promis
   };
   sample();
   const startMs = Date.now();
-  const timer = setInterval(sample, SAMPLE_INTERVAL_MS);
-  try {
-    await Promise.race([old.ended, successor.ended]);
-    if (!successor.running()) throw new Error(readFileSync(successor.logPath, 'utf8'));
-    const endedMs = Date.now();
-    await sleep(SETTLE_MS);
-    await waitFor('ping replies', TIMEOUT_MS, () => ping.countSince(endedMs) > 100);
-  } finally {
-    clearInterval(timer);
-  }
+  using _timer = setInterval(sample, SAMPLE_INTERVAL_MS);
+  await Promise.race([old.ended, successor.ended]);
+  if (!successor.running()) throw new Error(readFileSync(successor.logPath, 'utf8'));
+  const endedMs = Date.now();
+  await sleep(SETTLE_MS);
+  await waitFor('ping replies', TIMEOUT_MS, () => ping.countSince(endedMs) > 100);
   const { ms, startedAtMs } = ping.longestPause(startMs);
   return [ms, ...recorders.map((recorder) => recorder.usedMs(startedAtMs, startedAtMs + ms))];
 }
 
 console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
-const lab = new Lab();
-try {
-  const [peer, host] = switchedHosts(lab, 2).hosts as [Host, Host];
-  await startMesh([peer, host], { password: PASSWORD, args });
-  const source = await Workload.join(peer, 'source');
-  const target = await Workload.join(host, 'target');
-  for (let count = 1; count < Number(values.workloads); count++) {
-    await Workload.join(host, `idle${count}`);
-  }
-  await waitFor('the first reply', TIMEOUT_MS, () => source.reaches(target.address));
-  // Raise the scheduling priority, so that pings and CPU samples stay on time on a busy machine.
-  setThreadNice(-20);
-  const command = ['ping', '-D', '-n', '-i', PING_INTERVAL_SECONDS, target.address];
-  const ping = new PingStream(lab.start(source.netns, command, { label: 'ping' }));
-  printRow('', COLUMNS);
-  const rounds: number[][] = [];
-  for (let round = 1; round <= Number(values.rounds); round++) {
-    const row = await measureTakeOver(host, peer, ping);
-    rounds.push(row);
-    printRow(`round ${round}`, row.map(formatMs));
-  }
-  const medians = COLUMNS.map((_, column) => median(rounds.flatMap((row) => row[column] ?? [])));
-  printRow('median', medians.map(formatMs));
-} finally {
-  lab.close();
+using lab = new Lab();
+const [peer, host] = switchedHosts(lab, 2).hosts as [Host, Host];
+await startMesh([peer, host], { password: PASSWORD, args });
+const source = await Workload.join(peer, 'source');
+const target = await Workload.join(host, 'target');
+for (let count = 1; count < Number(values.workloads); count++) {
+  await Workload.join(host, `idle${count}`);
 }
+await waitFor('the first reply', TIMEOUT_MS, () => source.reaches(target.address));
+// Raise the scheduling priority, so that pings and CPU samples stay on time on a busy machine.
+setThreadNice(-20);
+const command = ['ping', '-D', '-n', '-i', PING_INTERVAL_SECONDS, target.address];
+const ping = new PingStream(lab.start(source.netns, command, { label: 'ping' }));
+printRow('', COLUMNS);
+const rounds: number[][] = [];
+for (let round = 1; round <= Number(values.rounds); round++) {
+  const row = await measureTakeOver(host, peer, ping);
+  rounds.push(row);
+  printRow(`round ${round}`, row.map(formatMs));
+}
+const medians = COLUMNS.map((_, column) => median(rounds.flatMap((row) => row[column] ?? [])));
+printRow('median', medians.map(formatMs));

@@ -523,11 +523,10 @@ export class DnsNameRegistry {
    * connection, names may arrive before the topology does.
    */
   #addPending(entry: DnsNameEntry, nowMs: number): void {
-    let pending = this.#pendingByOrigin.get(entry.origin);
-    if (pending === undefined) {
-      pending = { entries: new Map(), sinceMs: nowMs };
-      this.#pendingByOrigin.set(entry.origin, pending);
-    }
+    const pending = this.#pendingByOrigin.getOrInsertComputed(entry.origin, () => ({
+      entries: new Map(),
+      sinceMs: nowMs,
+    }));
     const key = computeNameEntryKey(entry);
     const before = pending.entries.get(key);
     if (before !== undefined && !isNewerNameEntry(entry, before)) return;

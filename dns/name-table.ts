@@ -383,10 +383,9 @@ const sortedEntries = new WeakMap<EntriesByKey, readonly DnsNameEntry[]>();
 /** Lists entries in a fixed order, so that no choice among them depends on their arrival. */
 function listSorted(entries: EntriesByKey | undefined): readonly DnsNameEntry[] {
   if (entries === undefined) return [];
-  const sorted =
-    sortedEntries.get(entries) ?? [...entries.values()].sort(compareNameEntriesInWireOrder);
-  sortedEntries.set(entries, sorted);
-  return sorted;
+  return sortedEntries.getOrInsertComputed(entries, () =>
+    [...entries.values()].sort(compareNameEntriesInWireOrder),
+  );
 }
 
 /** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */

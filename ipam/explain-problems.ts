@@ -187,9 +187,8 @@ function explainSubnets(inputs: IpamStatusInputs, status: IpamStatus, nowMs: num
     subnets.set(formatIpv4Cidr(subnet), { subnet, waiting: [] });
   for (const { ident, subnet } of pendingAllocates) {
     const key = formatIpv4Cidr(subnet);
-    const entry = subnets.get(key) ?? { subnet, waiting: [] };
+    const entry = subnets.getOrInsertComputed(key, () => ({ subnet, waiting: [] }));
     entry.waiting.push(escapeUnprintable(ident));
-    subnets.set(key, entry);
   }
   return [...subnets.values()]
     .slice(0, MAX_PER_CATEGORY)

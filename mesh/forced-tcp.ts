@@ -66,7 +66,7 @@ export class ForcedTcpList {
     nextHops: ReadonlyMap<PeerName, PeerName>,
   ): Problem[] {
     const subject = `${AREA}/${name}`;
-    const peer = [...this.#topology.peers.keys()].find((other) => this.#isNameOf(other, name));
+    const peer = this.#topology.peers.keys().find((other) => this.#isNameOf(other, name));
     if (peer === undefined) {
       const hostNames = this.#options.members?.hostNames;
       const member = hostNames?.resolve(name) ?? null;

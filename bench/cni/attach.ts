@@ -156,12 +156,8 @@ async function compareTimeToReady(lab: Lab): Promise<void> {
 async function main(): Promise<void> {
   console.log(formatMachineSummary(describeMachine(), new Date().toISOString().slice(0, 10)));
   for (const compare of [compareCalls, ...(options['no-cluster'] ? [] : [compareTimeToReady])]) {
-    const lab = new Lab();
-    try {
-      await compare(lab);
-    } finally {
-      lab.close();
-    }
+    using lab = new Lab();
+    await compare(lab);
   }
 }
 

@@ -1,5 +1,5 @@
 /** An admin and a worker with real routers, and the means to measure what they spend. */
-import { mkdirSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempDisposableSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import type { Host } from '../../test/support/lab/host.ts';
@@ -27,22 +27,19 @@ export class Pair {
 
   /** Runs `work` with a new pair, and removes the pair afterwards. */
   static async use<T>(work: (pair: Pair) => Promise<T>): Promise<T> {
+    using stack = new DisposableStack();
+    const root = stack.use(mkdtempDisposableSync('/dev/shm/weave-growth-')).path;
     const pair = new Pair();
-    const root = mkdtempSync('/dev/shm/weave-growth-');
-    try {
-      // The routers may not write to this machine's /etc.
-      mkdirSync(join(root, 'etc'));
-      const args = ['--ipalloc-range=10.32.0.0/12', '--no-expose=false', `--host-root=${root}`];
-      await startNamed([pair.admin, pair.worker], {
-        args,
-        password: 'a passphrase for the growth benchmark',
-      });
-      await demoteOtherAdmins(pair.admin, [pair.worker]);
-      return await work(pair);
-    } finally {
-      pair.lab.close();
-      rmSync(root, { recursive: true });
-    }
+    stack.use(pair.lab);
+    // The routers may not write to this machine's /etc.
+    mkdirSync(join(root, 'etc'));
+    const args = ['--ipalloc-range=10.32.0.0/12', '--no-expose=false', `--host-root=${root}`];
+    await startNamed([pair.admin, pair.worker], {
+      args,
+      password: 'a passphrase for the growth benchmark',
+    });
+    await demoteOtherAdmins(pair.admin, [pair.worker]);
+    return await work(pair);
   }
 
   addNetns(): string {

@@ -4,7 +4,7 @@
  *
  *   npm run bench -- growth [idle|rules|names|workloads]...
  */
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -42,35 +42,30 @@ async function repeat(measure: (round: number) => Promise<number>): Promise<numb
 
 /** All four networks are measured at the same time, so that they see the same load. */
 async function measureIdle(): Promise<Row[]> {
-  const keep = mkdtempSync(join(tmpdir(), 'weave-growth-'));
-  const network = new BenchNetwork({ jumbo: false }, keep);
+  using keep = mkdtempDisposableSync(join(tmpdir(), 'weave-growth-'));
+  using network = new BenchNetwork({ jumbo: false }, keep.path);
   const withRules = <T>(count: number, work: (pair: Pair) => Promise<T>) =>
     Pair.use(async (pair) => {
       if (count > 0) await pair.addRuleNames().then(() => pair.setRules(count));
       return await work(pair);
     });
-  try {
-    const peer = await nebula.start(network);
-    await waitReachable(network.lab, peer);
-    const [theirs, none, few, many] = (await withRules(0, (a) =>
-      withRules(20, (b) =>
-        withRules(990, async (c) => {
-          await delay(SETTLE_MS);
-          const ours = [a, b, c].map(({ admin, worker }) => [admin, worker].map(pidOf));
-          const idle = (pids: readonly number[]) => measureCpuPercent(pids, () => delay(IDLE_MS));
-          return await Promise.all([peer.pids, ...ours].map(idle));
-        }),
-      ),
-    )) as [number, number, number, number];
-    return [
-      ['idle, % of a core: 20 and 990 rules', few, many, FLAT],
-      ['idle, % of a core: Nebula and no rules', theirs, none, 1],
-      ['idle, % of a core: Nebula and 990 rules', theirs, many, 1],
-    ];
-  } finally {
-    network.lab.close();
-    rmSync(keep, { recursive: true });
-  }
+  const peer = await nebula.start(network);
+  await waitReachable(network.lab, peer);
+  const [theirs, none, few, many] = (await withRules(0, (a) =>
+    withRules(20, (b) =>
+      withRules(990, async (c) => {
+        await delay(SETTLE_MS);
+        const ours = [a, b, c].map(({ admin, worker }) => [admin, worker].map(pidOf));
+        const idle = (pids: readonly number[]) => measureCpuPercent(pids, () => delay(IDLE_MS));
+        return await Promise.all([peer.pids, ...ours].map(idle));
+      }),
+    ),
+  )) as [number, number, number, number];
+  return [
+    ['idle, % of a core: 20 and 990 rules', few, many, FLAT],
+    ['idle, % of a core: Nebula and no rules', theirs, none, 1],
+    ['idle, % of a core: Nebula and 990 rules', theirs, many, 1],
+  ];
 }
 
 const measureRules = (): Promise<Row[]> =>

@@ -3,7 +3,7 @@
  * allocator runs without a network, but stores its state on disk. As in the router, each request
  * waits until its allocation has been written to disk.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Allocator } from '../../ipam/allocator.ts';
@@ -41,35 +41,32 @@ export interface AllocationLatency {
  * in background load affects them all equally.
  */
 export async function measureAllocationLatency(): Promise<AllocationLatency[]> {
-  const directory = mkdtempSync(join(tmpdir(), 'weave-bench-ipam-'));
-  try {
-    const tables = [];
-    for (const size of SIZES) {
-      const { runner, client } = startAllocator(join(directory, `${size}-`));
-      await fill(client, size);
-      tables.push({ size, runner, client, allocateMs: [] as number[], releaseMs: [] as number[] });
-    }
-    for (let round = 0; round < ROUNDS; round++) {
-      for (const { client, allocateMs, releaseMs } of tables) {
-        for (let i = 0; i < TIMED; i++) {
-          const beganMs = performance.now();
-          await client.allocate({ ident: 'timed', subnet: null, watched: true });
-          const allocatedMs = performance.now();
-          await client.freeAll('timed');
-          allocateMs.push(allocatedMs - beganMs);
-          releaseMs.push(performance.now() - allocatedMs);
-        }
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-bench-ipam-'));
+  const directory = temporary.path;
+  const tables = [];
+  for (const size of SIZES) {
+    const { runner, client } = startAllocator(join(directory, `${size}-`));
+    await fill(client, size);
+    tables.push({ size, runner, client, allocateMs: [] as number[], releaseMs: [] as number[] });
+  }
+  for (let round = 0; round < ROUNDS; round++) {
+    for (const { client, allocateMs, releaseMs } of tables) {
+      for (let i = 0; i < TIMED; i++) {
+        const beganMs = performance.now();
+        await client.allocate({ ident: 'timed', subnet: null, watched: true });
+        const allocatedMs = performance.now();
+        await client.freeAll('timed');
+        allocateMs.push(allocatedMs - beganMs);
+        releaseMs.push(performance.now() - allocatedMs);
       }
     }
-    for (const { runner } of tables) await runner.stop();
-    return tables.map(({ size, allocateMs, releaseMs }) => ({
-      addresses: size,
-      allocateMs: median(allocateMs) ?? Number.NaN,
-      releaseMs: median(releaseMs) ?? Number.NaN,
-    }));
-  } finally {
-    rmSync(directory, { recursive: true });
   }
+  for (const { runner } of tables) await runner.stop();
+  return tables.map(({ size, allocateMs, releaseMs }) => ({
+    addresses: size,
+    allocateMs: median(allocateMs) ?? Number.NaN,
+    releaseMs: median(releaseMs) ?? Number.NaN,
+  }));
 }
 
 function startAllocator(dbPrefix: string): { runner: IpamRunner; client: IpamClient } {

@@ -123,25 +123,21 @@ async function timeFirstAllocation(hosts: readonly Host[]): Promise<number> {
 }
 
 async function measure({ label, kind }: Contender, count: number): Promise<Round> {
-  const lab = new Lab();
-  try {
-    const { hosts } = switchedHosts(lab, HOSTS, { kinds: repeatKind(kind) });
-    const firstAddressMs = await timeFirstAllocation(hosts);
-    await waitFullMesh(hosts);
-    const [h1] = hosts as [Host];
-    const all: string[] = [];
-    const oneByOne = await perSecond(() => load(h1, 'a', count / 4, 1), all);
-    const oneHost = await perSecond(() => load(h1, 'b', count, CONCURRENCY), all);
-    const threeHosts = await perSecond(async () => {
-      const given = await Promise.all(hosts.map((host) => load(host, 'c', count, CONCURRENCY)));
-      return given.flat();
-    }, all);
-    if (new Set(all).size !== all.length)
-      throw new Error(`the ${label} router allocated the same address twice`);
-    return { contender: label, firstAddressMs, oneByOne, oneHost, threeHosts };
-  } finally {
-    lab.close();
-  }
+  using lab = new Lab();
+  const { hosts } = switchedHosts(lab, HOSTS, { kinds: repeatKind(kind) });
+  const firstAddressMs = await timeFirstAllocation(hosts);
+  await waitFullMesh(hosts);
+  const [h1] = hosts as [Host];
+  const all: string[] = [];
+  const oneByOne = await perSecond(() => load(h1, 'a', count / 4, 1), all);
+  const oneHost = await perSecond(() => load(h1, 'b', count, CONCURRENCY), all);
+  const threeHosts = await perSecond(async () => {
+    const given = await Promise.all(hosts.map((host) => load(host, 'c', count, CONCURRENCY)));
+    return given.flat();
+  }, all);
+  if (new Set(all).size !== all.length)
+    throw new Error(`the ${label} router allocated the same address twice`);
+  return { contender: label, firstAddressMs, oneByOne, oneHost, threeHosts };
 }
 
 const repeatKind = (kind: RouterKind): RouterKind[] => new Array<RouterKind>(HOSTS).fill(kind);

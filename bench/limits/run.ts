@@ -5,7 +5,7 @@
  *   npm run bench -- limits [TEXT]
  */
 import { spawnSync } from 'node:child_process';
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { parseProgramOptions } from '../../lib/core/io/developer-tools.ts';
@@ -24,24 +24,21 @@ function selectFiles(text: string): string[] {
 
 /** Runs one file as `npm test` does, which also installs the tools that it needs. */
 function measureFile(file: string): { file: string; hasPassed: boolean; durations: Duration[] } {
-  const directory = mkdtempSync(join(tmpdir(), 'weave-limits-'));
-  try {
-    const path = join(directory, 'durations.jsonl');
-    writeFileSync(path, '');
-    const [group = ''] = file.split('/');
-    const args = ['scripts/bootstrap.mjs', 'test', group, '--only', `test/${file}.test.ts`];
-    const env = { ...process.env, [DURATIONS_VARIABLE]: path };
-    // Use the same Node.js as `npm test`, because another version would rebuild the project.
-    const { status } = spawnSync('node', args, {
-      cwd: projectRoot,
-      env,
-      stdio: 'inherit',
-    });
-    const lines = readFileSync(path, 'utf8').split('\n').slice(0, -1);
-    return { file, hasPassed: status === 0, durations: lines.map((line) => JSON.parse(line)) };
-  } finally {
-    rmSync(directory, { recursive: true });
-  }
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-limits-'));
+  const directory = temporary.path;
+  const path = join(directory, 'durations.jsonl');
+  writeFileSync(path, '');
+  const [group = ''] = file.split('/');
+  const args = ['scripts/bootstrap.mjs', 'test', group, '--only', `test/${file}.test.ts`];
+  const env = { ...process.env, [DURATIONS_VARIABLE]: path };
+  // Use the same Node.js as `npm test`, because another version would rebuild the project.
+  const { status } = spawnSync('node', args, {
+    cwd: projectRoot,
+    env,
+    stdio: 'inherit',
+  });
+  const lines = readFileSync(path, 'utf8').split('\n').slice(0, -1);
+  return { file, hasPassed: status === 0, durations: lines.map((line) => JSON.parse(line)) };
 }
 
 function formatResults(results: readonly LimitResult[]): string {

@@ -70,51 +70,47 @@ export async function benchmarkOverlay(
   const { takeTurn = (work) => work() } = deps;
   deps.progress('waiting for the machine to become idle');
   const busyBefore = await waitForIdleCpu(options.quick ? QUICK_QUIET_LIMIT_MS : QUIET_LIMIT_MS);
-  const network = new BenchNetwork(options, deps.keepDirectory);
-  try {
-    const values = emptyMetricValues();
-    const durations = selectTestDurations(options);
-    const running = await takeTurn(async () => {
-      deps.progress('start');
-      const started = await startSystem(system, network);
-      deps.progress('settling');
-      // The application tests measure CPU use late enough that they need no time to settle.
-      if (options.appsOnly) return started;
-      if (options.against === null) {
-        await delay(durations.settleMs);
-        values.residentIdleMb = readMeanMemoryMb(started.pids, 'residentMb');
-        values.privateIdleMb = readMeanMemoryMb(started.pids, 'privateMb');
-      } else {
-        // Only a comparison measures the first seconds, which spoils the idle memory figures.
-        const tcp = await measureTcp(network.lab, started, 1, START_SECONDS);
-        values.startMbps = tcp.megabits;
-        values.startCpuPerGb = tcp.overlaySecondsPerGb;
+  using network = new BenchNetwork(options, deps.keepDirectory);
+  const values = emptyMetricValues();
+  const durations = selectTestDurations(options);
+  const running = await takeTurn(async () => {
+    deps.progress('start');
+    const started = await startSystem(system, network);
+    deps.progress('settling');
+    // The application tests measure CPU use late enough that they need no time to settle.
+    if (options.appsOnly) return started;
+    if (options.against === null) {
+      await delay(durations.settleMs);
+      values.residentIdleMb = readMeanMemoryMb(started.pids, 'residentMb');
+      values.privateIdleMb = readMeanMemoryMb(started.pids, 'privateMb');
+    } else {
+      // Only a comparison measures the first seconds, which spoils the idle memory figures.
+      const tcp = await measureTcp(network.lab, started, 1, START_SECONDS);
+      values.startMbps = tcp.megabits;
+      values.startCpuPerGb = tcp.overlaySecondsPerGb;
+    }
+    return started;
+  });
+  const notes = running.note === undefined ? [] : [running.note];
+  const step: StepRunner = (name, take) =>
+    takeTurn(async () => {
+      deps.progress(name);
+      try {
+        Object.assign(values, await take());
+      } catch (error) {
+        notes.push(`${name} failed: ${errorText(error)}`);
       }
-      return started;
     });
-    const notes = running.note === undefined ? [] : [running.note];
-    const step: StepRunner = (name, take) =>
-      takeTurn(async () => {
-        deps.progress(name);
-        try {
-          Object.assign(values, await take());
-        } catch (error) {
-          notes.push(`${name} failed: ${errorText(error)}`);
-        }
-      });
-    const stolenShare = trackStealTime();
-    // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
-    await step('warm-up', async () => {
-      await measureTcp(network.lab, running, 1, WARM_UP_SECONDS);
-      return {};
-    });
-    if (!options.appsOnly) await runSpeedTests(network, running, durations, values, step);
-    if (options.apps) await runApplicationTests(network, running, step);
-    const otherShare = Math.max(busyBefore, stolenShare());
-    return { system: system.id, round, values, otherShare, notes };
-  } finally {
-    network.close();
-  }
+  const stolenShare = trackStealTime();
+  // Warm up first, so that JIT compilation and TCP slow start don't affect the results.
+  await step('warm-up', async () => {
+    await measureTcp(network.lab, running, 1, WARM_UP_SECONDS);
+    return {};
+  });
+  if (!options.appsOnly) await runSpeedTests(network, running, durations, values, step);
+  if (options.apps) await runApplicationTests(network, running, step);
+  const otherShare = Math.max(busyBefore, stolenShare());
+  return { system: system.id, round, values, otherShare, notes };
 }
 
 /** Measures an overlay with a saturated link and with an idle one. */

@@ -129,9 +129,7 @@ export class SimulatedNetwork {
 
   /** Passes a connection to the member whose address the router has dialled. */
   accept(socket: Socket): void {
-    const member = [...this.#members.values()].find(
-      (peer) => peer.underlayIp === socket.localAddress,
-    );
+    const member = this.#members.values().find((peer) => peer.underlayIp === socket.localAddress);
     if (member === undefined) socket.destroy();
     else (this.#dialled.get(member.underlayIp) ?? this.#createNeighbour(member)).accept(socket);
   }

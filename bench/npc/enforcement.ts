@@ -150,39 +150,35 @@ class Commits {
 }
 
 async function measure(policies: number, changes: number): Promise<Row> {
-  const lab = new Lab();
-  try {
-    const bridges = new PolicyBridges(lab, 1, POD_PORTS);
-    for (const index of [0, 1]) bridges.addPod(podAddress(index), 0);
-    await bridges.ready();
-    const controller = new PolicyControllerHarness(bridges);
-    const random = new SeededNumbers(policies + 1);
-    const { api } = controller;
-    for (let index = 0; index < BENCH_NAMESPACE_COUNT; index++)
-      api.put('namespaces', buildBenchNamespace(index));
-    for (let index = 0; index < PODS; index++) api.put('pods', pod(index, random));
-    for (let index = 0; index < policies; index++) {
-      api.put('networkpolicies', generateRandomNetworkPolicy(index, random));
-    }
-    if (policies > 0) {
-      for (const index of [0, 1]) api.put('networkpolicies', trafficPolicy(index));
-    }
-    await controller.start();
-    await controller.settle(SETTLE_MS);
-    const roundTripUs = await bridges.cost('rtt', podAddress(0), podAddress(1), ROUND_TRIPS);
-    const connectUs = await bridges.cost('connects', podAddress(0), podAddress(1), CONNECTIONS);
-    const times = policies === 0 ? [] : await changeTimes(controller, bridges.netnsOf(0), changes);
-    return {
-      policies,
-      p50Ms: percentile(times, 50),
-      p99Ms: percentile(times, 99),
-      roundTripUs,
-      connectUs,
-      residentMb: controller.residentMb(),
-    };
-  } finally {
-    lab.close();
+  using lab = new Lab();
+  const bridges = new PolicyBridges(lab, 1, POD_PORTS);
+  for (const index of [0, 1]) bridges.addPod(podAddress(index), 0);
+  await bridges.ready();
+  const controller = new PolicyControllerHarness(bridges);
+  const random = new SeededNumbers(policies + 1);
+  const { api } = controller;
+  for (let index = 0; index < BENCH_NAMESPACE_COUNT; index++)
+    api.put('namespaces', buildBenchNamespace(index));
+  for (let index = 0; index < PODS; index++) api.put('pods', pod(index, random));
+  for (let index = 0; index < policies; index++) {
+    api.put('networkpolicies', generateRandomNetworkPolicy(index, random));
   }
+  if (policies > 0) {
+    for (const index of [0, 1]) api.put('networkpolicies', trafficPolicy(index));
+  }
+  await controller.start();
+  await controller.settle(SETTLE_MS);
+  const roundTripUs = await bridges.cost('rtt', podAddress(0), podAddress(1), ROUND_TRIPS);
+  const connectUs = await bridges.cost('connects', podAddress(0), podAddress(1), CONNECTIONS);
+  const times = policies === 0 ? [] : await changeTimes(controller, bridges.netnsOf(0), changes);
+  return {
+    policies,
+    p50Ms: percentile(times, 50),
+    p99Ms: percentile(times, 99),
+    roundTripUs,
+    connectUs,
+    residentMb: controller.residentMb(),
+  };
 }
 
 /**

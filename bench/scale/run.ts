@@ -44,13 +44,14 @@ if (!sizes.every((size) => Number.isInteger(size) && size >= 4 && size <= 10_000
 
 // All simulated hosts share this process, so it needs a large heap. V8 only reads these flags at
 // startup.
-const HEAP_OPTIONS = ['--expose-gc', '--max-old-space-size=17000', '--max-semi-space-size=128'];
-// By default, V8 runs a full garbage collection whenever 64 MB of message buffers have been
-// allocated, which slows the simulation down. This flag prevents that, but it exists only in V8 13
-// and later.
-if (Number.parseInt(process.versions.v8, 10) >= 13) {
-  HEAP_OPTIONS.push('--external-memory-accounted-in-global-limit');
-}
+const HEAP_OPTIONS = [
+  '--expose-gc',
+  '--max-old-space-size=17000',
+  '--max-semi-space-size=128',
+  // By default, V8 runs a full garbage collection whenever 64 MB of message buffers have been
+  // allocated, which slows the simulation down.
+  '--external-memory-accounted-in-global-limit',
+];
 if (globalThis.gc === undefined) {
   const argv = [...HEAP_OPTIONS, ...process.argv.slice(1)];
   process.exit(spawnSync(process.execPath, argv, { stdio: 'inherit' }).status ?? 1);

@@ -84,8 +84,9 @@ function printWorkloads(
   const labels = new Map<string, string>();
   const workloads = listWorkloads(report, attachments, report.survey).map(
     ({ records: _, ...workload }) => {
-      const host = labels.get(workload.peer) ?? formatHostLabel(workload.peer, report);
-      labels.set(workload.peer, host);
+      const host = labels.getOrInsertComputed(workload.peer, () =>
+        formatHostLabel(workload.peer, report),
+      );
       return { ...workload, host };
     },
   );

@@ -399,7 +399,7 @@ export async function runDoctorChecks(
       results.splice(at, 0, ...(await check()));
     } catch (error) {
       const reason = errorText(error);
-      skipped.set(reason, [...(skipped.get(reason) ?? []), subject]);
+      skipped.getOrInsert(reason, []).push(subject);
     }
   };
   let report: RouterStatusReport | null = null;

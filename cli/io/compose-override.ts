@@ -131,16 +131,16 @@ function isWritable(path: string, stats = lstatSync(path, { throwIfNoEntry: fals
 function write(path: string, text: string, keptBytes?: number): void {
   const { O_WRONLY, O_APPEND, O_NOFOLLOW, O_NONBLOCK } = constants;
   const isNew = !existsSync(path);
-  const fd = openSync(path, isNew ? 'wx' : O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK);
-  try {
-    if (!isWritable(path, fstatSync(fd))) throw fail(sh`${path} was replaced; try again`);
-    const { uid, gid } = statSync('.');
-    if (isNew && dirname(path) === '.' && process.geteuid?.() === 0) fchownSync(fd, uid, gid);
-    if (keptBytes !== undefined) ftruncateSync(fd, keptBytes);
-    writeFileSync(fd, text);
-  } finally {
-    closeSync(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(
+    openSync(path, isNew ? 'wx' : O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK),
+    closeSync,
+  );
+  if (!isWritable(path, fstatSync(fd))) throw fail(sh`${path} was replaced; try again`);
+  const { uid, gid } = statSync('.');
+  if (isNew && dirname(path) === '.' && process.geteuid?.() === 0) fchownSync(fd, uid, gid);
+  if (keptBytes !== undefined) ftruncateSync(fd, keptBytes);
+  writeFileSync(fd, text);
 }
 
 const withChecksum = (text: string): string =>

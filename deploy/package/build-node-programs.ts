@@ -74,7 +74,7 @@ function findPackages(root: string, names: readonly string[]): Map<string, strin
       if (parent === undefined || BUILD_TOOL.test(name)) continue;
       directories.add(join(parent, name));
       // Nested packages are copied along with their parents.
-      const isNested = [...outermost.values()].some((path) => parent.startsWith(`${path}/`));
+      const isNested = outermost.values().some((path) => parent.startsWith(`${path}/`));
       if (!isNested) outermost.set(name, join(parent, name));
     }
   }

@@ -50,7 +50,7 @@ export function listDebianLibraryDependencies(libraries: RequiredSharedLibraries
     if (name === undefined) {
       throw new Error(`library ${soname} is unknown; add it to debian-dependencies.ts`);
     }
-    releases.set(name, [...(releases.get(name) ?? []), ...[...versions].map(firstRelease)]);
+    releases.getOrInsert(name, []).push(...[...versions].map(firstRelease));
   }
   return [...releases]
     .map(([name, all]) => {

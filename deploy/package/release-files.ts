@@ -1,6 +1,6 @@
 /** Creates the release artefacts other than packages: the notes, manifest and Helm chart. */
 import { execFileSync } from 'node:child_process';
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, mkdtempDisposableSync, readFileSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -71,16 +71,13 @@ export function packHelmChart(
   repository: string,
 ): string {
   const archive = join(out, `weave-net-${version}.tgz`);
-  const work = mkdtempSync(join(tmpdir(), 'weave-chart-'));
-  try {
-    cpSync(join(root, 'deploy/kubernetes/chart'), join(work, 'weave-net'), { recursive: true });
-    const values = join(work, 'weave-net/values.yaml');
-    const text = readFileSync(values, 'utf8');
-    writeFileSync(values, text.replace('repository: weave-net\n', `repository: ${repository}\n`));
-    const options = ['--owner=0', '--group=0', '--sort=name', '--directory', work];
-    execFileSync('tar', ['-czf', archive, ...options, 'weave-net']);
-  } finally {
-    rmSync(work, { recursive: true });
-  }
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-chart-'));
+  const work = temporary.path;
+  cpSync(join(root, 'deploy/kubernetes/chart'), join(work, 'weave-net'), { recursive: true });
+  const values = join(work, 'weave-net/values.yaml');
+  const text = readFileSync(values, 'utf8');
+  writeFileSync(values, text.replace('repository: weave-net\n', `repository: ${repository}\n`));
+  const options = ['--owner=0', '--group=0', '--sort=name', '--directory', work];
+  execFileSync('tar', ['-czf', archive, ...options, 'weave-net']);
   return archive;
 }

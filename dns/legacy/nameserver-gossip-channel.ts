@@ -235,9 +235,7 @@ export function registerDnsReplication(mesh: DnsReplicationMesh, deps: DnsGossip
   names.onBroadcast = (entries) => {
     // Skip the broadcast if there are no legacy peers. A legacy peer that joins later gets the full
     // table from its neighbours.
-    const hasLegacyPeers = [...topology.peers.keys()].some(
-      (peer) => !records.publishesRecords(peer),
-    );
+    const hasLegacyPeers = topology.peers.keys().some((peer) => !records.publishesRecords(peer));
     const news = hasLegacyPeers ? channel.buildUpdate(entries) : null;
     if (news !== null) legacySender.broadcast(news);
     recordSync.publishChanges(entries);

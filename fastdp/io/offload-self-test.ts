@@ -112,34 +112,27 @@ function exchangeDatagrams(
   grouped: boolean,
   gro: boolean,
 ): TestPacket[] {
-  const from = UdpSocketPair.open({ port: 0, address });
-  const to = UdpSocketPair.open({ port: 0, address, gro });
-  try {
-    const path = createUnderlayPath({ ip: address, port: to.port }, address);
-    const memory = new NativeMemory(Buffer.concat(sent));
-    const batch = new SendBatch(from.dfFd, memory, sent.length, grouped);
-    let at = 0;
-    for (const bytes of sent) {
-      batch.add(at, bytes.length, bytes.length, path, 0);
-      at += bytes.length;
-    }
-    batch.flush(() => {});
-    // Fail the test if the kernel rejected the UDP GSO batch. The sender would then have resent the
-    // datagrams individually, and the test would wrongly pass.
-    if (grouped && batch.counters.messages !== 1) return [];
-    const arrived: TestPacket[] = [];
-    const receive = new ReceiveBatch(to.plainFd, sent.length);
-    const poll = new PollSet([to.plainFd]);
-    while (arrived.length < sent.length && poll.wait(ARRIVE_MS) > 0) {
-      receive.receive((buffer, offset, bytes) =>
-        arrived.push(buffer.slice(offset, offset + bytes)),
-      );
-    }
-    return arrived;
-  } finally {
-    from.close();
-    to.close();
+  using from = UdpSocketPair.open({ port: 0, address });
+  using to = UdpSocketPair.open({ port: 0, address, gro });
+  const path = createUnderlayPath({ ip: address, port: to.port }, address);
+  const memory = new NativeMemory(Buffer.concat(sent));
+  const batch = new SendBatch(from.dfFd, memory, sent.length, grouped);
+  let at = 0;
+  for (const bytes of sent) {
+    batch.add(at, bytes.length, bytes.length, path, 0);
+    at += bytes.length;
   }
+  batch.flush(() => {});
+  // Fail the test if the kernel rejected the UDP GSO batch. The sender would then have resent the
+  // datagrams individually, and the test would wrongly pass.
+  if (grouped && batch.counters.messages !== 1) return [];
+  const arrived: TestPacket[] = [];
+  const receive = new ReceiveBatch(to.plainFd, sent.length);
+  const poll = new PollSet([to.plainFd]);
+  while (arrived.length < sent.length && poll.wait(ARRIVE_MS) > 0) {
+    receive.receive((buffer, offset, bytes) => arrived.push(buffer.slice(offset, offset + bytes)));
+  }
+  return arrived;
 }
 
 function testTap(offloads: OffloadStateTracker, devices: TapDevice[]): void {

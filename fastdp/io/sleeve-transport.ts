@@ -106,8 +106,7 @@ export class SleeveTransport implements OverlayTransport {
   #exitReason = 'it was shut down';
   #isFrozen = false;
   /** Settles when the thread has opened its devices or has failed to start. */
-  readonly #started: Promise<void>;
-  #settleStart: { resolve: () => void; reject: (error: Error) => void } | null = null;
+  readonly #started = Promise.withResolvers<void>();
 
   /**
    * Starts the data plane thread, which loads its code and then waits for `open`. Commands that are
@@ -115,11 +114,8 @@ export class SleeveTransport implements OverlayTransport {
    */
   constructor(options: DataPlaneThreadOptions, log: Logger) {
     this.#log = log;
-    this.#started = new Promise((resolve, reject) => {
-      this.#settleStart = { resolve, reject };
-    });
     // The thread may fail before `waitUntilLoaded` or `open` awaits this promise.
-    this.#started.catch(() => {});
+    this.#started.promise.catch(() => {});
     this.#thread = new DataPlaneThread(options, {
       wakeEventFd: this.#wakeEventFd,
       onReport: (report) => this.#handleReport(report),
@@ -133,7 +129,7 @@ export class SleeveTransport implements OverlayTransport {
    */
   async waitUntilLoaded(): Promise<void> {
     while (!this.#thread.startBarrier.hasWorkerArrived) {
-      if (this.#state !== 'starting') return await this.#started;
+      if (this.#state !== 'starting') return await this.#started.promise;
       await delay(LOADED_POLL_MS);
     }
   }
@@ -146,7 +142,7 @@ export class SleeveTransport implements OverlayTransport {
   async open(): Promise<void> {
     if (this.#state === 'starting') this.#thread.startBarrier.open();
     try {
-      await this.#started;
+      await this.#started.promise;
     } catch (error) {
       await this.close();
       throw error;
@@ -406,7 +402,7 @@ export class SleeveTransport implements OverlayTransport {
   #closeThread(): void {
     this.#state = 'closing';
     // A thread that is still loading may be terminated before it can report the cancellation.
-    this.#settleStart?.reject(new WeaveError('start-cancelled', 'the data plane was closed'));
+    this.#started.reject(new WeaveError('start-cancelled', 'the data plane was closed'));
     const thread = this.#thread;
     thread.startBarrier.cancel();
     thread.send({ type: 'close' });
@@ -425,10 +421,10 @@ export class SleeveTransport implements OverlayTransport {
         this.#readyReport = report;
         if (this.#state !== 'starting') return;
         this.#state = 'running';
-        this.#settleStart?.resolve();
+        this.#started.resolve();
         return;
       case 'start-failed':
-        this.#settleStart?.reject(new WeaveError(report.code, report.text));
+        this.#started.reject(new WeaveError(report.code, report.text));
         return;
       case 'event':
         // Do not deliver events after `close`.
@@ -499,7 +495,7 @@ export class SleeveTransport implements OverlayTransport {
     if (before === 'ended') return;
     this.#state = 'ended';
     this.#exitReason = text ?? this.#exitReason;
-    this.#settleStart?.reject(new WeaveError('data-plane-ended', this.#exitReason));
+    this.#started.reject(new WeaveError('data-plane-ended', this.#exitReason));
     for (const requestId of [...this.#statusRequests.keys()]) {
       this.#takeStatusRequest(requestId)?.reject(this.#createExitError());
     }

@@ -334,7 +334,7 @@ export class VxlanTunnelManager {
     const { peer, activeRoute } = path;
     const shortId = this.#shortIds.get(peer);
     const localShortId = this.#shortIds.get(this.#options.localPeer);
-    const isLast = [...this.#paths.values()].every((other) => other.peer !== peer);
+    const isLast = this.#paths.values().every((other) => other.peer !== peer);
     const isKnown = shortId !== undefined && localShortId !== undefined;
     const mayLinger = !path.isRemoteIpPinned && !isFinal;
     if (activeRoute !== null && isLast && isKnown && mayLinger && !this.#avoidedPeers.has(peer)) {
@@ -646,7 +646,7 @@ export class VxlanTunnelManager {
   /** Returns whether user space has a direct or relayed route to the peer of a lingering path. */
   #hasRoute(path: LingeringPath, shortId: number): boolean {
     if (path.peer !== null) return this.#nextHops.has(path.peer);
-    return [...this.#nextHops.keys()].some((peer) => this.#isPeer(peer, path, shortId));
+    return this.#nextHops.keys().some((peer) => this.#isPeer(peer, path, shortId));
   }
 
   #isPeer(peer: PeerName, path: LingeringPath, shortId: number): boolean {

@@ -117,12 +117,8 @@ const listVmCidrs = ({ dns, localPeer }: RouterStatusReport): Cidr[] =>
     .map((address) => toHostCidr(address));
 
 function listTracked() {
-  const conntrack = new Conntrack();
-  try {
-    return conntrack.listConnections();
-  } finally {
-    conntrack.close();
-  }
+  using conntrack = new Conntrack();
+  return conntrack.listConnections();
 }
 
 /** Returns the peer name of the host that has an address, or of the gateway that leads to it. */

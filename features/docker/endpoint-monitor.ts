@@ -82,12 +82,8 @@ export class EndpointMonitor {
       const port = getEndpointHostVethName(endpoint?.id ?? '');
       const attachment = attachments.find(({ portName }) => portName === port);
       if (attachment === undefined || container === null) return [];
-      const inside = hostDeps.netns.open(attachment.netnsPath);
-      try {
-        return hostDeps.ip.routes(inside, 6).some(isDefaultRoute) ? [] : container.name;
-      } finally {
-        inside.close();
-      }
+      using inside = hostDeps.netns.open(attachment.netnsPath);
+      return hostDeps.ip.routes(inside, 6).some(isDefaultRoute) ? [] : container.name;
     });
     this.#containersWithoutIpv6Route = [...new Set(names)];
   }

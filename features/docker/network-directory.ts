@@ -206,8 +206,12 @@ export class NetworkDirectory {
       const subnet = formatCidr(entry.subnet);
       const isClosed = kind !== 'open';
       const key = `${name} ${subnet} ${isClosed}`;
-      const network = networks.get(key) ?? { name, subnet, isClosed, containers: [] };
-      networks.set(key, network);
+      const network = networks.getOrInsertComputed(key, () => ({
+        name,
+        subnet,
+        isClosed,
+        containers: [],
+      }));
       if (address !== null)
         network.containers.push({ peer: formatPeerName(origin), id, name: names[0] ?? address });
     }

@@ -87,36 +87,28 @@ export class VethManager {
   ): Promise<readonly string[]> {
     const { ip, netns, sysctl, ipv6Mapping } = this.#context.hostDeps;
     ip.change(netns.host, [{ setLink: portName, alias }]);
-    const inside = netns.open(netnsPath);
+    using inside = netns.open(netnsPath);
+    const present = cidrs.map(parseCidr);
+    const needsIpv6 =
+      !present.some(({ address }) => isIpv6(address)) &&
+      (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
+    const derived = needsIpv6 && leased !== null ? ipv6Mapping.toIpv6(leased) : null;
+    let addresses = derived === null ? present : [...present, derived];
+    sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
     try {
-      const present = cidrs.map(parseCidr);
-      const needsIpv6 =
-        !present.some(({ address }) => isIpv6(address)) &&
-        (ip.link(inside, interfaceName)?.mtu ?? 0) >= IPV6_MIN_MTU;
-      const derived = needsIpv6 && leased !== null ? ipv6Mapping.toIpv6(leased) : null;
-      let addresses = derived === null ? present : [...present, derived];
-      sysctl.writeAll(inside, buildNeighbourSysctls(interfaceName, addresses));
-      try {
-        if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
-      } catch {
-        // IPv6 is disabled in the container. It still needs its IPv4 names.
-        addresses = present;
-      }
-      await netns.announceAddresses(inside, interfaceName);
-      return addresses.map(formatCidr);
-    } finally {
-      inside.close();
+      if (derived !== null) ip.change(inside, [{ addAddress: derived, dev: interfaceName }]);
+    } catch {
+      // IPv6 is disabled in the container. It still needs its IPv4 names.
+      addresses = present;
     }
+    await netns.announceAddresses(inside, interfaceName);
+    return addresses.map(formatCidr);
   }
 
   addMulticastRoute({ netnsPath, interfaceName }: AttachedWorkload): void {
     const { netns } = this.#context.hostDeps;
-    const inside = netns.open(netnsPath);
-    try {
-      this.#context.connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
-    } finally {
-      inside.close();
-    }
+    using inside = netns.open(netnsPath);
+    this.#context.connector.addRoutes(inside, interfaceName, [MULTICAST_ROUTE]);
   }
 }
 

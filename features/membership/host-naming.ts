@@ -102,14 +102,16 @@ export function renameHost(
 function wasNamed({ members }: MemberContext, peer: PeerName, label: string): boolean {
   // A host gets a suffix if another host already has its name.
   const requested = label.replace(new RegExp(`-${nameSuffixOf(formatPeerName(peer))}$`), '');
-  return [...members.store.records.values()].some(({ entries }) =>
-    entries.some(
-      (entry) =>
-        entry.type === 'certificate' &&
-        entry.name === peer &&
-        [label, requested].includes(entry.hostName?.label ?? ''),
-    ),
-  );
+  return members.store.records
+    .values()
+    .some(({ entries }) =>
+      entries.some(
+        (entry) =>
+          entry.type === 'certificate' &&
+          entry.name === peer &&
+          [label, requested].includes(entry.hostName?.label ?? ''),
+      ),
+    );
 }
 
 function isInUse({ names }: MemberContext, label: string, peer: PeerName): boolean {

@@ -161,8 +161,8 @@ export function planChange(
   const keptKeys = select('kept').filter(isHost);
   const removedKeys = select('removed').filter(isHost);
   // This includes the tokens of a host that was removed earlier without them.
-  const usedTokens = [...members.usedTokens()].filter(([, { hosts }]) =>
-    [...hosts].some((name) => peersToRemove.has(name)),
+  const usedTokens = [...members.usedTokens()].filter(
+    ([, { hosts }]) => !hosts.isDisjointFrom(peersToRemove),
   );
   const tokenIds = new Set(removedKeys.flatMap(({ tokenId }) => tokenId ?? []));
   const tokenUsers = new Set(usedTokens.flatMap(([, { hosts }]) => [...hosts]));

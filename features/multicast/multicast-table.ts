@@ -158,9 +158,8 @@ export class MulticastTable {
           ? []
           : (needs ?? []);
       for (const group of listed) {
-        const listeners = groups.get(group) ?? [];
+        const listeners = groups.getOrInsert(group, []);
         listeners.push({ host, workloads: isLocal ? this.#localListeners.listenersOf(group) : [] });
-        groups.set(group, listeners);
       }
     }
     const sorted = [...groups].sort(([a], [b]) => a.length - b.length || (a < b ? -1 : 1));
@@ -229,5 +228,5 @@ const isSameSubscription = (a: MulticastSubscription, b: MulticastSubscription):
 /** Returns true if the published groups include every group in `needs`. */
 function covers(published: MulticastSubscription, needs: MulticastSubscription): boolean {
   if (typeof published === 'string') return true;
-  return typeof needs !== 'string' && [...needs].every((group) => published.has(group));
+  return typeof needs !== 'string' && needs.isSubsetOf(published);
 }

@@ -90,10 +90,6 @@ export function registerPublicationMetrics<Report>(
 }
 
 function countConntrackDrops({ hostDeps }: MemberContext): number {
-  const conntrack = runInsideNetns(hostDeps.netns.host, () => new Conntrack());
-  try {
-    return conntrack.countDrops();
-  } finally {
-    conntrack.close();
-  }
+  using conntrack = runInsideNetns(hostDeps.netns.host, () => new Conntrack());
+  return conntrack.countDrops();
 }

@@ -110,9 +110,7 @@ export class PublicationTester {
   #historyOf({ text }: Publication): Record<Family, History> {
     const never = Number.NEGATIVE_INFINITY;
     const empty = { counts: null, lastClientMs: never, overflows: null, lastOverflowMs: never };
-    const histories = this.#histories.get(text) ?? { 4: { ...empty }, 6: { ...empty } };
-    this.#histories.set(text, histories);
-    return histories;
+    return this.#histories.getOrInsertComputed(text, () => ({ 4: { ...empty }, 6: { ...empty } }));
   }
 
   #judgeAccess({ target }: Publication): PortAccess {

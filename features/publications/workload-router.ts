@@ -63,15 +63,12 @@ export class WorkloadRouter {
   /** Returns null on failure, because a container can exit at any time. Its verdict shows that. */
   #inside<T>(path: string, work: (netns: NetnsHandle) => T): T | null {
     const { hostDeps, env } = this.#context;
-    let netns: NetnsHandle | null = null;
     try {
-      netns = hostDeps.netns.open(path);
+      using netns = hostDeps.netns.open(path);
       return work(netns);
     } catch (error) {
       env.log.debug('failed to enter the container of a publication', { error: errorText(error) });
       return null;
-    } finally {
-      netns?.close();
     }
   }
 }

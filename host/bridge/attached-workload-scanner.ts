@@ -124,7 +124,7 @@ export class AttachedWorkloadScanner {
     // Group the ports by namespace ID, so that each namespace is queried only once.
     const byNetns = new Map<number | null, LinkState[]>();
     for (const port of unknown) {
-      byNetns.set(port.peerNetnsId, [...(byNetns.get(port.peerNetnsId) ?? []), port]);
+      byNetns.getOrInsert(port.peerNetnsId, []).push(port);
     }
     let isComplete = true;
     // A new port most likely leads to a namespace that the previous scan did not see.

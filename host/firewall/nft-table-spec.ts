@@ -189,8 +189,8 @@ function updateSet(path: string, before: NftSetSpec | undefined, after: NftSetSp
   }
   const oldElements = toSet(before?.elements);
   const newElements = toSet(after.elements);
-  const removed = [...oldElements].filter((element) => !newElements.has(element));
-  const added = [...newElements].filter((element) => !oldElements.has(element));
+  const removed = [...oldElements.difference(newElements)];
+  const added = [...newElements.difference(oldElements)];
   // `nft` checks a new interval for overlap with those that the same transaction deletes.
   if (removed.length > 0 && after.declaration.includes('interval')) {
     return [`flush set ${path}`, ...updateSet(path, { declaration: after.declaration }, after)];

@@ -60,14 +60,10 @@ export function installStoppedGuard(bridge: string, flushGuard: FlushGuard, deps
     commit(buildCanary(ports), deps);
     // The commit has revealed any earlier flush, and a later one deletes the new canary too.
     if (!flushGuard.isInEffect) deleteCanary(deps);
-    const program = BpfProgram.load(PROGRAM_NAME, buildProgram());
-    try {
-      forEachLink([...links.filter(({ name }) => name === bridge), ...ports], deps, (link) =>
-        attach(link, program),
-      );
-    } finally {
-      program.close();
-    }
+    using program = BpfProgram.load(PROGRAM_NAME, buildProgram());
+    forEachLink([...links.filter(({ name }) => name === bridge), ...ports], deps, (link) =>
+      attach(link, program),
+    );
   } catch (error) {
     const text = 'cannot protect workloads from a firewall flush while the router is stopped';
     env.log.warn(text, { error: errorText(error) });
@@ -121,12 +117,8 @@ function forEachLink(
 }
 
 function commit(batch: NftablesBatch, { nft, netns }: HostDeps): void {
-  const socket = nft.openSocket(netns.host);
-  try {
-    socket.commit(batch);
-  } finally {
-    socket.close();
-  }
+  using socket = nft.openSocket(netns.host);
+  socket.commit(batch);
 }
 
 const deleteCanary = (deps: HostDeps): void =>

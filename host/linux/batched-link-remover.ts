@@ -10,7 +10,7 @@ import { ignoreMissingLink, type RouteNetlink } from '../../lib/sys/netlink/rtne
 import { WORKLOAD_INTERFACE_GROUP } from './interface-names.ts';
 
 /** The netlink operations needed to delete interfaces. */
-type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup' | 'close'>;
+type LinkRemovalOperations = Pick<RouteNetlink, 'setGroup' | 'deleteGroup'> & Disposable;
 
 /**
  * The lowest interface group number to use for deleting interfaces. A batch of interfaces is
@@ -57,14 +57,12 @@ export class BatchedLinkRemover {
     // Put each batch into a random interface group. If a fixed group were reused, deleting it would
     // also delete interfaces that were left in it by a failed batch.
     const group = randomInt(FIRST_GROUP, GROUPS_END);
-    const netlink = this.#openNetlink();
+    using netlink = this.#openNetlink();
     try {
       for (const index of indexes) ignoreMissingLink(() => netlink.setGroup(index, group));
       await netlink.deleteGroup(group);
     } catch (error) {
       if (!hasErrno(error, Errno.ENODEV)) throw error;
-    } finally {
-      netlink.close();
     }
   }
 }

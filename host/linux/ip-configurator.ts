@@ -171,7 +171,11 @@ function addPair(
   minMtu: number,
 ): Pick<NetlinkLink, 'index' | 'mac'> {
   const { portName: port, bridge, name: peerName, netns, mac, alias } = plan;
-  const fd = openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY);
+  using stack = new DisposableStack();
+  const fd = stack.adopt(
+    openSync(netns.path ?? '/proc/thread-self/ns/net', constants.O_RDONLY),
+    closeSync,
+  );
   try {
     const { index: master, mtu: bridgeMtu } = netlink.link(bridge);
     const mtu = plan.mtu ?? Math.min(Math.max(bridgeMtu, minMtu), MAX_BRIDGE_MTU);
@@ -190,8 +194,6 @@ function addPair(
     // Rethrow EEXIST unchanged. The name of either end of the veth pair may be in use, and the
     // caller works out which one.
     throw hasErrno(error, Errno.EEXIST) ? error : ipError(port, error);
-  } finally {
-    closeSync(fd);
   }
 }
 

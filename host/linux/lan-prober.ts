@@ -24,15 +24,11 @@ const ATF_COM = 0x2;
 export const createLanProber = (netns: NetnsHandle): LanProber => ({
   async ping(addresses) {
     const silent = new Set(addresses);
-    const socket = runInsideNetns(netns, () => new IcmpEchoSocket());
-    try {
-      for (let poll = 0; poll < POLLS && silent.size > 0; poll++) {
-        if (poll % POLLS_PER_REQUEST === 0) for (const address of silent) socket.send(address);
-        await setTimeout(POLL_INTERVAL_MS);
-        for (const address of socket.readReplies()) silent.delete(address);
-      }
-    } finally {
-      socket.close();
+    using socket = runInsideNetns(netns, () => new IcmpEchoSocket());
+    for (let poll = 0; poll < POLLS && silent.size > 0; poll++) {
+      if (poll % POLLS_PER_REQUEST === 0) for (const address of silent) socket.send(address);
+      await setTimeout(POLL_INTERVAL_MS);
+      for (const address of socket.readReplies()) silent.delete(address);
     }
     return addresses.filter((address) => !silent.has(address));
   },

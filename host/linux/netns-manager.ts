@@ -41,7 +41,7 @@ const PORT_POLL_MS = 2;
  * An open handle to a network namespace. It keeps the namespace alive, and is not affected by PID
  * reuse.
  */
-export interface NetnsHandle {
+export interface NetnsHandle extends Disposable {
   /**
    * A path for `setns` that is valid while the handle is open, or null for the router's own
    * namespace.
@@ -66,12 +66,8 @@ export const runInsideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
  * @throws {SysError} If the socket cannot be opened.
  */
 export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
-  const netlink = runInsideNetns(netns, () => new RouteNetlink());
-  try {
-    return work(netlink);
-  } finally {
-    netlink.close();
-  }
+  using netlink = runInsideNetns(netns, () => new RouteNetlink());
+  return work(netlink);
 }
 
 const monitors = new WeakMap<NetnsHandle, HostMonitor>();
@@ -79,9 +75,10 @@ const monitors = new WeakMap<NetnsHandle, HostMonitor>();
 /** Returns the monitor of a namespace. The handle must stay open while the monitor is used. */
 export function monitorOf(netns: NetnsHandle): HostMonitor {
   if (netns.path === null) return ownHostMonitor;
-  const monitor = monitors.get(netns) ?? new HostMonitor((work) => runInsideNetns(netns, work));
-  monitors.set(netns, monitor);
-  return monitor;
+  return monitors.getOrInsertComputed(
+    netns,
+    () => new HostMonitor((work) => runInsideNetns(netns, work)),
+  );
 }
 
 export interface DiscoveredNetns {
@@ -223,7 +220,8 @@ function readLegacyTables(): string[] {
 }
 
 function ownNetns(): NetnsHandle {
-  return { path: null, inode: statSync('/proc/thread-self/ns/net').ino, close: () => {} };
+  const inode = statSync('/proc/thread-self/ns/net').ino;
+  return { path: null, inode, close: () => {}, [Symbol.dispose]: () => {} };
 }
 
 function openNetns(path: string): NetnsHandle {
@@ -247,6 +245,7 @@ function openNetns(path: string): NetnsHandle {
       if (isOpen) closeSync(fd);
       isOpen = false;
     },
+    [Symbol.dispose]: () => handle.close(),
   };
   try {
     withNetns(handle.path as string, () => {});
@@ -283,12 +282,9 @@ function listContainerIds(cgroupFile: string): string[] {
  */
 function idOf(netns: NetnsHandle): number | null {
   if (netns.path === null) return null;
-  const fd = openSync(netns.path, constants.O_RDONLY);
-  try {
-    return withRouteNetlink((netlink) => netlink.netnsId(fd));
-  } finally {
-    closeSync(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(openSync(netns.path, constants.O_RDONLY), closeSync);
+  return withRouteNetlink((netlink) => netlink.netnsId(fd));
 }
 
 /**

@@ -86,13 +86,11 @@ const openBatchSocket = (netns: NetnsHandle): NetlinkEventSocket =>
  * a host can have too many workloads to keep a socket open for each.
  */
 function commit(netns: NetnsHandle, batch: NftablesBatch, what: string): void {
-  const socket = openBatchSocket(netns);
+  using socket = openBatchSocket(netns);
   try {
     batch.commit(socket, what);
   } catch (error) {
     throw new WeaveError('nft-failed', errorText(error), { cause: error });
-  } finally {
-    socket.close();
   }
 }
 
@@ -114,7 +112,7 @@ export interface MulticastSourceFilter {
 }
 
 /** A netlink socket for nftables. Closing it deletes the tables that it owns. */
-export interface NftSocket {
+export interface NftSocket extends Disposable {
   /**
    * Applies a transaction, and then reports all earlier changes to the callers of `NftTool.watch`.
    * @throws {SysError} If the kernel rejects it.
@@ -185,6 +183,9 @@ export const nftTool = {
       close(): void {
         ownPorts.delete(portId);
         socket.close();
+      },
+      [Symbol.dispose](): void {
+        this.close();
       },
     };
   },

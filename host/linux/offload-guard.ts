@@ -88,7 +88,7 @@ export class BpfOffloadGuard {
 
   /** An unguarded interface and the reason, or null if all are guarded. */
   get failure(): string | null {
-    return [...this.#failures.values()].find((reason) => reason !== null) ?? null;
+    return this.#failures.values().find((reason) => reason !== null) ?? null;
   }
 }
 

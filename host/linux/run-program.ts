@@ -85,13 +85,9 @@ export async function runProgram(run: RunProgramOptions): Promise<ProgramResult>
 function spawnProgram({ program, args, netns, input }: RunProgramOptions): ChildProcess {
   const path = `${process.env['PATH'] ?? ''}:/usr/sbin:/sbin:/usr/bin:/bin`;
   const env = { PATH: path, LC_ALL: 'C' };
-  const file = input === undefined ? null : openMemoryFile(input);
-  try {
-    const stdio = [file ?? 'ignore', 'pipe', 'pipe'] as const;
-    return runInsideNetns(netns, () => spawn(program, args, { env, stdio: [...stdio] }));
-  } finally {
-    if (file !== null) closeSync(file);
-  }
+  using stack = new DisposableStack();
+  const stdin = input === undefined ? 'ignore' : stack.adopt(openMemoryFile(input), closeSync);
+  return runInsideNetns(netns, () => spawn(program, args, { env, stdio: [stdin, 'pipe', 'pipe'] }));
 }
 
 function startError(

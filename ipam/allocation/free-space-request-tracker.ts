@@ -58,13 +58,12 @@ export class FreeSpaceRequestTracker {
     nowMs: number,
   ): PeerName | null {
     const key = formatRangeAsCidr(range);
-    const search = this.#searches.get(key) ?? {
+    const search = this.#searches.getOrInsertComputed(key, () => ({
       startedAtMs: nowMs,
       outstandingRequest: null,
       deniedBy: new Set(),
       everDeniedBy: new Set(),
-    };
-    this.#searches.set(key, search);
+    }));
     const { outstandingRequest: asked } = search;
     const isThere = asked?.peer != null && peers.isReachable(asked.peer);
     if (isThere && nowMs < asked.atMs + asked.pauseMs) return null;

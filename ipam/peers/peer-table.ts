@@ -117,7 +117,7 @@ export class IpamPeerTable {
   /** Returns the range owners that count towards a majority, which revoked hosts do not. */
   votingOwners(owners: ReadonlySet<PeerName>): ReadonlySet<PeerName> {
     if (this.#revokedOwners.size === 0) return owners;
-    return new Set([...owners].filter((peer) => !this.#revokedOwners.has(peer)));
+    return owners.difference(this.#revokedOwners);
   }
 
   /** Returns the admins, including offline ones, sorted by peer name. */

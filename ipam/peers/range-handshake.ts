@@ -544,9 +544,9 @@ export class RangeHandshakeManager {
     if (!this.#claims.hasRingOtherThan(ringId)) return;
     const preferred = preferredRing(this.evidence, nowMs);
     if (preferred === null || preferred === ringId) return;
-    const source = [...this.#handshakes.keys()].find(
-      (peer) => this.#claims.reportOf(peer).ringId === preferred,
-    );
+    const source = this.#handshakes
+      .keys()
+      .find((peer) => this.#claims.reportOf(peer).ringId === preferred);
     if (source !== undefined) this.#send(source, nowMs);
   }
 

@@ -67,7 +67,7 @@ export function findReasonToRefusePeerRemoval(
   const absentMs = peers.absentForMs(target, nowMs);
   if (absentMs < MIN_DOWNTIME_BEFORE_REMOVAL_MS) return { kind: 'recent', absentMs };
   const voters = peers.votingOwners(rangeOwners);
-  const reached = [...voters].filter((peer) => peers.knownPeers.has(peer)).length;
+  const reached = voters.intersection(peers.knownPeers).size;
   if (force || 2 * reached > voters.size) return null;
   return { kind: 'minority', reached, owners: voters.size };
 }

@@ -149,9 +149,11 @@ export class PaxosNode {
       if (claims.accepted.round === 0n) continue;
       const { origin } = claims.acceptedValue;
       const key = `${origin.round} ${keyOf(origin.proposer)}`;
-      const vote = votes.get(key) ?? { count: 0, value: claims.acceptedValue };
+      const vote = votes.getOrInsertComputed(key, () => ({
+        count: 0,
+        value: claims.acceptedValue,
+      }));
       vote.count++;
-      votes.set(key, vote);
       if (vote.count >= this.#quorum) return vote.value;
     }
     return null;

@@ -9,8 +9,7 @@ export function listBusiestSourceEntries<T>(entries: Iterable<readonly [T, strin
   const entriesBySource = new Map<string, T[]>();
   let busiest: T[] = [];
   for (const [entry, source] of entries) {
-    const own = entriesBySource.get(source) ?? [];
-    entriesBySource.set(source, own);
+    const own = entriesBySource.getOrInsert(source, []);
     if (own.push(entry) > busiest.length) busiest = own;
   }
   return busiest;

@@ -62,4 +62,8 @@ export class IcmpEchoSocket {
   close(): void {
     libc.close(this.#fd);
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }

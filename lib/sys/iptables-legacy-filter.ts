@@ -76,20 +76,17 @@ interface AllowedUdpPortRange {
  * does not exist.
  */
 export function readIptablesLegacyFilter(): IptablesLegacyFilter {
-  const fd = createSocket(AF_INET, SOCK_RAW, IPPROTO_RAW);
-  try {
-    const info = new NativeMemory(INFO_BYTES);
-    info.setText(0, 'filter');
-    getOption(fd, IPT_SO_GET_INFO, info);
-    const size = info.getInt(SIZE_AT);
-    const entries = new NativeMemory(ENTRIES_AT + size);
-    entries.setText(0, 'filter');
-    entries.setInt(TABLE_NAME_BYTES, size);
-    getOption(fd, IPT_SO_GET_ENTRIES, entries);
-    return parse(info, entries);
-  } finally {
-    libc.close(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(createSocket(AF_INET, SOCK_RAW, IPPROTO_RAW), libc.close);
+  const info = new NativeMemory(INFO_BYTES);
+  info.setText(0, 'filter');
+  getOption(fd, IPT_SO_GET_INFO, info);
+  const size = info.getInt(SIZE_AT);
+  const entries = new NativeMemory(ENTRIES_AT + size);
+  entries.setText(0, 'filter');
+  entries.setInt(TABLE_NAME_BYTES, size);
+  getOption(fd, IPT_SO_GET_ENTRIES, entries);
+  return parse(info, entries);
 }
 
 function getOption(fd: number, option: number, value: NativeMemory): void {

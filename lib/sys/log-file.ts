@@ -44,12 +44,9 @@ export class LogFile {
   reopen(log: Logger): void {
     if (this.#path === null) return;
     try {
-      const fd = openSync(this.#path, 'a', 0o600);
-      try {
-        for (const descriptor of this.#descriptors) checkSyscall(libc.dup2(fd, descriptor), 'dup2');
-      } finally {
-        closeSync(fd);
-      }
+      using stack = new DisposableStack();
+      const fd = stack.adopt(openSync(this.#path, 'a', 0o600), closeSync);
+      for (const descriptor of this.#descriptors) checkSyscall(libc.dup2(fd, descriptor), 'dup2');
       log.info('log file reopened', { file: this.#path });
     } catch (error) {
       const fields = { file: this.#path, error: errorText(error) };

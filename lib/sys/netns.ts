@@ -34,23 +34,20 @@ export function withNewNetns<T>(work: () => T): T {
 }
 
 function runInNamespace<T>(enter: () => void, work: () => T): T {
-  const originalNetns = openNamespace(OWN_NETNS);
+  using stack = new DisposableStack();
+  const originalNetns = stack.adopt(openNamespace(OWN_NETNS), libc.close);
+  enter();
   try {
-    enter();
-    try {
-      const result = work();
-      if (result instanceof Promise) {
-        throw new WeaveError(
-          'netns-async',
-          'the callback passed to withNetns or withNewNetns must be synchronous, but it returned a promise',
-        );
-      }
-      return result;
-    } finally {
-      if (libc.setns(originalNetns, CLONE_NEWNET) < 0) process.abort();
+    const result = work();
+    if (result instanceof Promise) {
+      throw new WeaveError(
+        'netns-async',
+        'the callback passed to withNetns or withNewNetns must be synchronous, but it returned a promise',
+      );
     }
+    return result;
   } finally {
-    libc.close(originalNetns);
+    if (libc.setns(originalNetns, CLONE_NEWNET) < 0) process.abort();
   }
 }
 
@@ -59,12 +56,9 @@ function runInNamespace<T>(enter: () => void, work: () => T): T {
  * the main thread must use `withNetns`.
  */
 export function enterNetns(path: string): void {
-  const target = openNamespace(path);
-  try {
-    checkSyscall(libc.setns(target, CLONE_NEWNET), 'setns', path);
-  } finally {
-    libc.close(target);
-  }
+  using stack = new DisposableStack();
+  const target = stack.adopt(openNamespace(path), libc.close);
+  checkSyscall(libc.setns(target, CLONE_NEWNET), 'setns', path);
 }
 
 function openNamespace(path: string): number {

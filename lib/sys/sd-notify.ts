@@ -31,12 +31,9 @@ export function sdNotify(socketPath: string, state: string): void {
   address.bytes.set(path, 2);
   if (abstract) address.bytes[2] = 0;
   const addressBytes = 2 + path.length + (abstract ? 0 : 1);
-  const fd = createSocket(AF_UNIX, SOCK_DGRAM, 0, 'AF_UNIX');
-  try {
-    const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
-    const sent = libc.sendto(fd, text, text.length, flags, address.bytes, addressBytes);
-    checkSyscall(sent, 'sendto', 'service notification');
-  } finally {
-    libc.close(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(createSocket(AF_UNIX, SOCK_DGRAM, 0, 'AF_UNIX'), libc.close);
+  const flags = MSG_DONTWAIT | MSG_NOSIGNAL;
+  const sent = libc.sendto(fd, text, text.length, flags, address.bytes, addressBytes);
+  checkSyscall(sent, 'sendto', 'service notification');
 }

@@ -197,7 +197,7 @@ export class MulticastDiscovery {
     // A router that has taken a new peer name is listed twice until its old name expires.
     if (
       dialTarget === null ||
-      [...this.#neighbours.values()].some((other) => other.dialTarget === dialTarget)
+      this.#neighbours.values().some((other) => other.dialTarget === dialTarget)
     )
       return;
     this.#actions.push({ type: 'forget', text: dialTarget });

@@ -385,9 +385,9 @@ export class MembershipExchange {
    * duplicate name check cannot see it, although it is running.
    */
   #isAdmitting(name: PeerName): boolean {
-    return [...this.#neighbours.values()].some(
-      (peer) => peer.name === name && peer.isPending && peer.isAccepted,
-    );
+    return this.#neighbours
+      .values()
+      .some((peer) => peer.name === name && peer.isPending && peer.isAccepted);
   }
 
   /** Returns whether another key would still claim the peer's name once `presented` is stored. */

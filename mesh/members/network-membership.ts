@@ -254,7 +254,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Whether a host that was removed as a worker has the password. If so, a rotation is needed. */
   get isPasswordExposed(): boolean {
-    return [...this.#store.revocations.values()].some(
+    return this.#store.revocations.values().some(
       (revocation) =>
         revocation.reason === 'removed' &&
         // If a host was removed before the last rotation, it can only have the current password
@@ -271,10 +271,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** The number of entries that a later version has created. A rotation here would drop them. */
   get unknownEntryCount(): number {
-    return [...this.#store.records.values()].reduce(
-      (sum, record) => sum + record.unknownEntryCount,
-      0,
-    );
+    return this.#store.records.values().reduce((sum, record) => sum + record.unknownEntryCount, 0);
   }
 
   /** Returns the current password, or null on a worker. The result must be kept secret. */
@@ -409,9 +406,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     for (const { isSnapshot, entries } of this.#store.records.values()) {
       for (const entry of isSnapshot ? [] : entries) {
         if (entry.type !== 'certificate' || entry.tokenId === null) continue;
-        const token = tokens.get(entry.tokenId) ?? { issuer: entry.author, hosts: new Set() };
+        const token = tokens.getOrInsertComputed(entry.tokenId, () => ({
+          issuer: entry.author,
+          hosts: new Set(),
+        }));
         token.hosts.add(entry.name);
-        tokens.set(entry.tokenId, token);
       }
     }
     return tokens;

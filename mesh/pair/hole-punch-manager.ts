@@ -340,12 +340,12 @@ export class HolePunchManager implements PartialGossipChannel {
   #stateOf(peer: PeerName, nowMs: number): PeerPunchState | null {
     const { streams } = this.#deps;
     if (!this.#stateByPeer.has(peer) && this.#stateByPeer.size >= MAX_PAIRS) {
-      const idle = [...this.#stateByPeer.keys()].find((p) => streams.connIdOf(p) === undefined);
+      const idle = this.#stateByPeer.keys().find((p) => streams.connIdOf(p) === undefined);
       if (idle === undefined) return null;
       this.#forget(idle, nowMs);
     }
     if (!streams.addPeer(peer, nowMs)) return null;
-    const pair = this.#stateByPeer.get(peer) ?? {
+    return this.#stateByPeer.getOrInsertComputed(peer, () => ({
       attempt: null,
       lastTrafficAtMs: nowMs,
       failureCount: 0,
@@ -354,9 +354,7 @@ export class HolePunchManager implements PartialGossipChannel {
       requestAtMs: null,
       lastFailure: null,
       attemptLimiter: new TokenBucket(ATTEMPTS, nowMs),
-    };
-    this.#stateByPeer.set(peer, pair);
-    return pair;
+    }));
   }
 
   #forget(peer: PeerName, nowMs: number): void {

@@ -67,12 +67,9 @@ const generators = new WeakMap<HandshakeCredentials, Uint8Array>();
  */
 export function precomputeCpaceGenerator(credentials: HandshakeCredentials): Uint8Array | null {
   if (!isGuessablePsk(credentials.psk)) return null;
-  let generator = generators.get(credentials);
-  if (generator === undefined) {
-    generator = deriveCpaceGenerator(credentials.psk, CHANNEL);
-    generators.set(credentials, generator);
-  }
-  return generator;
+  return generators.getOrInsertComputed(credentials, () =>
+    deriveCpaceGenerator(credentials.psk, CHANNEL),
+  );
 }
 
 type V3ExchangeOptions = HandshakeOptions & {

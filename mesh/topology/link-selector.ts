@@ -161,7 +161,7 @@ export class LinkSelector {
     }
     return {
       hashRingNeighbours,
-      selectedPeers: new Set([...hashRingNeighbours, ...peersWithTraffic]),
+      selectedPeers: hashRingNeighbours.union(peersWithTraffic),
       peersWithTraffic,
       isFullMesh,
     };
@@ -247,7 +247,7 @@ export class LinkSelector {
       .map(([peer]) => peer);
     if (ending.length > 0 || !isOver) return ending;
     // Close one link at a time, because other routers may be closing links to the same peers.
-    const first = [...this.#unneededSinceMs.keys()].find(hasEnoughLinks);
+    const first = this.#unneededSinceMs.keys().find(hasEnoughLinks);
     return first === undefined ? [] : [first];
   }
 

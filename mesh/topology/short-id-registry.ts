@@ -62,8 +62,10 @@ export class ShortIdRegistry {
   /** Records that a peer claims a short ID. Null and IDs above 12 bits are ignored. */
   add(name: PeerName, shortId: number | null): void {
     if (!isUsableShortId(shortId)) return;
-    const claimants = this.#claimants.get(shortId) ?? { owner: null, secondaries: new Set() };
-    this.#claimants.set(shortId, claimants);
+    const claimants = this.#claimants.getOrInsertComputed(shortId, () => ({
+      owner: null,
+      secondaries: new Set(),
+    }));
     this.#owners = null;
     const { owner, secondaries } = claimants;
     if (owner === null || name < owner) {

@@ -136,7 +136,7 @@ class TopologyUpdate implements GossipData {
       throw new Error('cannot merge gossip data from a different channel');
     this.isEarly &&= other.isEarly;
     if (this.#mutableNames === null) {
-      const names = new Set([...this.#names, ...other.#names]);
+      const names = this.#names.union(other.#names);
       const isComplete = this.#isComplete || other.#isComplete;
       const merged = new TopologyUpdate(this.#topology, names, isComplete);
       merged.#mutableNames = names;

@@ -111,9 +111,11 @@ export class DeliveryChecker {
 
   /** Whether a check is running whose result may differ from what is being reported. */
   get isBusy(): boolean {
-    return [...this.#peers.values()].some(
-      ({ check, failure }) => check !== null && (failure === null || !check.exchange.isSuspect),
-    );
+    return this.#peers
+      .values()
+      .some(
+        ({ check, failure }) => check !== null && (failure === null || !check.exchange.isSuspect),
+      );
   }
 
   failureOf(peer: PeerName): DeliveryFailure | null {
@@ -186,9 +188,7 @@ export class DeliveryChecker {
   }
 
   #stateOf(peer: PeerName): PeerState {
-    const state = this.#peers.get(peer) ?? new PeerState();
-    this.#peers.set(peer, state);
-    return state;
+    return this.#peers.getOrInsertComputed(peer, () => new PeerState());
   }
 
   #listRunning(): ProbeExchange[] {

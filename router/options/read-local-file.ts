@@ -24,9 +24,9 @@ function isEmptyFile(path: string): boolean {
  * option's name.
  */
 export function readLocalFile(path: string): FileReadResult {
-  let fd: number | null = null;
+  using stack = new DisposableStack();
   try {
-    fd = openSync(path, 'r');
+    const fd = stack.adopt(openSync(path, 'r'), closeSync);
     const stat = fstatSync(fd);
     if (!stat.isFile() && !stat.isFIFO()) {
       return { ok: false, isMissing: false, text: `${path} is not a regular file` };
@@ -59,7 +59,5 @@ export function readLocalFile(path: string): FileReadResult {
     const isMissing = code === 'ENOENT' || code === 'ENOTDIR';
     const text = isMissing ? `${path} does not exist` : `cannot read ${path} (${code})`;
     return { ok: false, isMissing, text };
-  } finally {
-    if (fd !== null) closeSync(fd);
   }
 }

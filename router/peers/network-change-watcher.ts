@@ -37,6 +37,6 @@ export class HostNetworkChangeWatcher {
     this.#seen = { changes, addresses };
     if (before === null) return null;
     this.#pollsToSkip = PAUSE_ROUNDS;
-    return new Set([...before.addresses].filter((ip) => !addresses.has(ip)));
+    return before.addresses.difference(addresses);
   }
 }

@@ -118,10 +118,7 @@ export class PeerLivenessChecker {
       peer !== mesh.topology.self.name &&
       (mesh.nextHops.get(peer) === peer || mesh.records.publishesRecords(peer));
     const silentPeers = new Set(peers.filter(canProbe));
-    let onAllReplied = (): void => {};
-    const allReplied = new Promise<void>((resolve) => {
-      onAllReplied = resolve;
-    });
+    const { promise: allReplied, resolve: onAllReplied } = Promise.withResolvers<void>();
     const check = { silentPeers, roundTripsMs: {}, onAllReplied };
     this.#runningChecks.add(check);
     const listPending = (): PeerName[] =>

@@ -13,11 +13,11 @@ import { limitMallocArenas, releaseFreeMallocPages } from '../../lib/sys/process
  * when it creates a heap.
  *
  * Changing a flag invalidates the code cache of Node's own modules, which costs about 60 ms at
- * startup. Setting the flags a second later would avoid that, but costs 16 MB on Node 24.
+ * startup. Setting the flags a second later would avoid that, but costs memory.
  */
 const V8_FLAGS = [
-  // Stop the young generation from growing. On Node 24, a burst of handshakes would otherwise
-  // expand it to more than 100 MB.
+  // Stop the young generation from growing. A burst of handshakes would otherwise expand it
+  // many times over.
   '--semi-space-growth-factor=1',
   // The young generation is so small that collecting it on one thread is cheaper than waking helper
   // threads.

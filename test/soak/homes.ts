@@ -95,45 +95,41 @@ async function relayedFrames(host: Host): Promise<number> {
   return sum((WeaveNet?.dataPlane?.traffic ?? []).map(({ framesReceived }) => framesReceived));
 }
 
-const lab = new Lab();
-try {
-  const { open, homes } = hostsBehindNat(lab, Array(homeCount).fill('strict'), hostsEach);
-  const [relay] = open;
-  const hosts = homes.flatMap((home) => home.hosts);
-  const pairs = sum(hosts.map((_, i) => selectPeers(hosts, i).length));
-  await relay.startRouter({ password: PASSWORD });
-  for (const host of hosts) {
-    await host.startRouter({ password: PASSWORD, peers: [relay.address] });
-  }
-  await waitOneMesh([relay, ...hosts]);
-  console.log(
-    `mesh converged with one public host and ${hosts.length} hosts behind ${homeCount} NATs`,
-  );
-  const workloads = hosts.map((host, i) =>
-    Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
-  );
-  await delay(SETTLE_MS);
-  console.log(
-    `idle traffic: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
-  );
-
-  let before = await relayedFrames(relay);
-  const firstLost = await pingPairs(workloads);
-  const first = (await relayedFrames(relay)) - before;
-  console.log(
-    `first ping between ${pairs} workload pairs: ${firstLost} pings lost, ${first} frames relayed`,
-  );
-  await delay(DIRECT_MS);
-  before = await relayedFrames(relay);
-  const lost = await pingPairs(workloads);
-  const relayed = (await relayedFrames(relay)) - before;
-  console.log(`second ping after 10 s: ${lost} pings lost, ${relayed} frames relayed`);
-  console.log(
-    `idle traffic with direct connections: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
-  );
-  const passed = lost === 0 && relayed === 0;
-  console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
-  process.exitCode = passed ? 0 : 1;
-} finally {
-  lab.close();
+using lab = new Lab();
+const { open, homes } = hostsBehindNat(lab, Array(homeCount).fill('strict'), hostsEach);
+const [relay] = open;
+const hosts = homes.flatMap((home) => home.hosts);
+const pairs = sum(hosts.map((_, i) => selectPeers(hosts, i).length));
+await relay.startRouter({ password: PASSWORD });
+for (const host of hosts) {
+  await host.startRouter({ password: PASSWORD, peers: [relay.address] });
 }
+await waitOneMesh([relay, ...hosts]);
+console.log(
+  `mesh converged with one public host and ${hosts.length} hosts behind ${homeCount} NATs`,
+);
+const workloads = hosts.map((host, i) =>
+  Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
+);
+await delay(SETTLE_MS);
+console.log(
+  `idle traffic: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
+);
+
+let before = await relayedFrames(relay);
+const firstLost = await pingPairs(workloads);
+const first = (await relayedFrames(relay)) - before;
+console.log(
+  `first ping between ${pairs} workload pairs: ${firstLost} pings lost, ${first} frames relayed`,
+);
+await delay(DIRECT_MS);
+before = await relayedFrames(relay);
+const lost = await pingPairs(workloads);
+const relayed = (await relayedFrames(relay)) - before;
+console.log(`second ping after 10 s: ${lost} pings lost, ${relayed} frames relayed`);
+console.log(
+  `idle traffic with direct connections: ${(await measureTrafficRate(hosts, seconds)).toFixed(0)} bytes/s per host`,
+);
+const passed = lost === 0 && relayed === 0;
+console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
+process.exitCode = passed ? 0 : 1;

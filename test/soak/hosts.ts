@@ -105,42 +105,38 @@ async function pingAll(workloads: readonly Workload[]): Promise<LossyPair[]> {
   return slow;
 }
 
-const lab = new Lab();
-try {
-  const { hosts } = switchedHosts(lab, count);
-  const options = { password: PASSWORD, args: ['--eager', `${eager}`] };
-  const startedMs = performance.now();
-  await startOneByOne(hosts.slice(0, 2), () => options);
-  const pair = await idleTime(hosts.slice(0, 2));
-  console.log(`idle CPU time with 2 hosts: ${pair.toFixed(1)} ms/s per host`);
-  await startOneByOne(hosts, () => options);
-  await waitOneMesh(hosts);
-  const tookSeconds = (performance.now() - startedMs) / 1000;
-  const links = await connectionRange(hosts);
-  const memory = hosts.reduce((sum, host) => sum + host.residentBytes(), 0) / count / 1e6;
-  console.log(
-    `a mesh of ${count} hosts converged after ${tookSeconds.toFixed(0)} s; each host has ${links} connections and uses ${memory.toFixed(0)} MB`,
-  );
-  const idle = await idleTime(hosts);
-  const ratio = idle / pair;
-  console.log(
-    `idle CPU time: ${idle.toFixed(1)} ms/s per host, ${ratio.toFixed(2)} times that of a 2-host mesh`,
-  );
-  const workloads = hosts.map((host, i) =>
-    Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
-  );
-  const slow = await pingAll(workloads);
-  const silent = slow.filter(({ isAnswered }) => !isAnswered);
-  for (const { pair } of silent.slice(0, 20)) console.log(`no ping reply: ${pair}`);
-  for (const { pair, requests } of slow.filter(({ isAnswered }) => isAnswered).slice(0, 20)) {
-    console.log(`${pair}: first ping reply after ${requests} requests`);
-  }
-  const pairs = count * (count - 1);
-  console.log(`${pairs - silent.length} of ${pairs} workload pairs are reachable`);
-  console.log(`connections per host after all-to-all traffic: ${await connectionRange(hosts)}`);
-  const passed = silent.length === 0 && ratio <= MAX_RATIO;
-  console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
-  process.exitCode = passed ? 0 : 1;
-} finally {
-  lab.close();
+using lab = new Lab();
+const { hosts } = switchedHosts(lab, count);
+const options = { password: PASSWORD, args: ['--eager', `${eager}`] };
+const startedMs = performance.now();
+await startOneByOne(hosts.slice(0, 2), () => options);
+const pair = await idleTime(hosts.slice(0, 2));
+console.log(`idle CPU time with 2 hosts: ${pair.toFixed(1)} ms/s per host`);
+await startOneByOne(hosts, () => options);
+await waitOneMesh(hosts);
+const tookSeconds = (performance.now() - startedMs) / 1000;
+const links = await connectionRange(hosts);
+const memory = hosts.reduce((sum, host) => sum + host.residentBytes(), 0) / count / 1e6;
+console.log(
+  `a mesh of ${count} hosts converged after ${tookSeconds.toFixed(0)} s; each host has ${links} connections and uses ${memory.toFixed(0)} MB`,
+);
+const idle = await idleTime(hosts);
+const ratio = idle / pair;
+console.log(
+  `idle CPU time: ${idle.toFixed(1)} ms/s per host, ${ratio.toFixed(2)} times that of a 2-host mesh`,
+);
+const workloads = hosts.map((host, i) =>
+  Workload.plug(host, `w${i + 1}`, `10.40.0.${i + 1}/16`, WORKLOAD_MTU),
+);
+const slow = await pingAll(workloads);
+const silent = slow.filter(({ isAnswered }) => !isAnswered);
+for (const { pair } of silent.slice(0, 20)) console.log(`no ping reply: ${pair}`);
+for (const { pair, requests } of slow.filter(({ isAnswered }) => isAnswered).slice(0, 20)) {
+  console.log(`${pair}: first ping reply after ${requests} requests`);
 }
+const pairs = count * (count - 1);
+console.log(`${pairs - silent.length} of ${pairs} workload pairs are reachable`);
+console.log(`connections per host after all-to-all traffic: ${await connectionRange(hosts)}`);
+const passed = silent.length === 0 && ratio <= MAX_RATIO;
+console.log(`VERDICT: ${passed ? 'passed' : 'failed'}`);
+process.exitCode = passed ? 0 : 1;

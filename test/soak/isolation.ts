@@ -23,19 +23,15 @@ if (!(frames >= 1) || !Number.isInteger(seed)) {
   process.exit(2);
 }
 
-const lab = new Lab();
-try {
-  const routers = await PolicyRouters.start(lab);
-  const result = await fuzzPolicyBypass(routers, { frames, seed }, (line) => console.log(line));
-  for (const fault of result.faults) console.log(`FAILED ${fault}`);
-  console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
-  const passed = result.faults.length === 0 && result.arrived > 0;
-  console.log(
-    passed
-      ? 'VERDICT: passed, no network policy bypass was found'
-      : 'VERDICT: failed, a network policy was bypassed or no allowed packets were delivered',
-  );
-  process.exitCode = passed ? 0 : 1;
-} finally {
-  lab.close();
-}
+using lab = new Lab();
+const routers = await PolicyRouters.start(lab);
+const result = await fuzzPolicyBypass(routers, { frames, seed }, (line) => console.log(line));
+for (const fault of result.faults) console.log(`FAILED ${fault}`);
+console.log(`${result.sent} frames sent, ${result.arrived} legitimate packets delivered`);
+const passed = result.faults.length === 0 && result.arrived > 0;
+console.log(
+  passed
+    ? 'VERDICT: passed, no network policy bypass was found'
+    : 'VERDICT: failed, a network policy was bypassed or no allowed packets were delivered',
+);
+process.exitCode = passed ? 0 : 1;

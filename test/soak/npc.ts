@@ -26,32 +26,28 @@ if (!(seconds >= 1) || !Number.isInteger(seed) || !(rate > 0)) {
   process.exit(2);
 }
 
-const lab = new Lab();
-try {
-  const churn = await PolicyChurnTest.start(lab, {
-    netnsCount: 8,
-    podsPerNetns: 25,
-    policies: 100,
-    changesPerSecond: rate,
-    compareIntervalSeconds: 10,
-    seconds,
-    longLivedConnections: 60,
-    graceMs: 1000,
-    seed,
-  });
-  const startedMs = performance.now();
-  const result = await churn.run((line) => {
-    const at = ((performance.now() - startedMs) / 1000).toFixed(0).padStart(5);
-    console.log(`${at} s  ${line}`);
-  });
-  for (const line of [...result.late, ...result.differences].slice(0, 20)) console.log(line);
-  const findings = evaluatePolicyChurnResult(result);
-  for (const { what, ok, detail } of findings) {
-    console.log(`${ok ? 'ok    ' : 'FAILED'} ${what}: ${detail}`);
-  }
-  const healthy = findings.every(({ ok }) => ok);
-  console.log(healthy ? 'VERDICT: passed' : 'VERDICT: failed');
-  process.exitCode = healthy ? 0 : 1;
-} finally {
-  lab.close();
+using lab = new Lab();
+const churn = await PolicyChurnTest.start(lab, {
+  netnsCount: 8,
+  podsPerNetns: 25,
+  policies: 100,
+  changesPerSecond: rate,
+  compareIntervalSeconds: 10,
+  seconds,
+  longLivedConnections: 60,
+  graceMs: 1000,
+  seed,
+});
+const startedMs = performance.now();
+const result = await churn.run((line) => {
+  const at = ((performance.now() - startedMs) / 1000).toFixed(0).padStart(5);
+  console.log(`${at} s  ${line}`);
+});
+for (const line of [...result.late, ...result.differences].slice(0, 20)) console.log(line);
+const findings = evaluatePolicyChurnResult(result);
+for (const { what, ok, detail } of findings) {
+  console.log(`${ok ? 'ok    ' : 'FAILED'} ${what}: ${detail}`);
 }
+const healthy = findings.every(({ ok }) => ok);
+console.log(healthy ? 'VERDICT: passed' : 'VERDICT: failed');
+process.exitCode = healthy ? 0 : 1;

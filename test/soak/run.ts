@@ -158,11 +158,7 @@ async function soak(lab: Lab): Promise<boolean> {
   return ok;
 }
 
-const lab = new Lab();
-try {
-  const ok = await soak(lab);
-  console.log(ok ? 'VERDICT: passed' : 'VERDICT: failed');
-  process.exitCode = ok ? 0 : 1;
-} finally {
-  lab.close();
-}
+using lab = new Lab();
+const ok = await soak(lab);
+console.log(ok ? 'VERDICT: passed' : 'VERDICT: failed');
+process.exitCode = ok ? 0 : 1;

@@ -121,7 +121,7 @@ for (const cipher of ciphers) {
     if (engine === WHOLE_FRAMES && !AEAD_CIPHERS.includes(cipher)) continue;
     total += 1;
     console.log(`${cipher}, ${engine}: ${(bytes / GIB).toFixed(2)} GiB each way …`);
-    const lab = new Lab();
+    using lab = new Lab();
     try {
       const faults = await run(lab, cipher, engine);
       for (const fault of faults) console.log(`  FAILED ${fault}`);
@@ -129,8 +129,6 @@ for (const cipher of ciphers) {
     } catch (error) {
       failed += 1;
       console.log(`  FAILED ${error instanceof Error ? error.message : error}`);
-    } finally {
-      lab.close();
     }
   }
 }

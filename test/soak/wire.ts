@@ -73,7 +73,7 @@ function watch(lab: Lab, hosts: readonly Host[]): (work: () => Promise<unknown>)
   };
 }
 
-const totalOf = ({ bytes }: Cost): number => [...bytes.values()].reduce((a, b) => a + b, 0);
+const totalOf = ({ bytes }: Cost): number => bytes.values().reduce((a, b) => a + b, 0);
 const kilobytes = (bytes: number): string => `${(bytes / 1000).toFixed(1)} KB`;
 
 function list(cost: Cost, divisor: number): void {
@@ -82,33 +82,29 @@ function list(cost: Cost, divisor: number): void {
   }
 }
 
-const lab = new Lab();
-try {
-  lab.kernelForwards = values['in-kernel'];
-  const { hosts } = switchedHosts(lab, count + 1);
-  const first = hosts.slice(0, count);
-  const options = () => ({ password: PASSWORD });
-  await startOneByOne(first, options);
-  await waitOneMesh(first);
-  const step = Math.ceil(count / WATCHED);
-  const costOf = watch(
-    lab,
-    first.filter((_, index) => index % step === step >> 1),
-  );
-  await delay(SETTLE_MS);
-  const idle = await costOf(() => delay(minutes * 60_000));
-  console.log(
-    `idle traffic with ${count} hosts: ${kilobytes(totalOf(idle) / minutes)} per host per minute`,
-  );
-  list(idle, minutes);
-  const join = await costOf(() => Promise.all([startOneByOne(hosts, options), delay(JOIN_MS)]));
-  const share = JOIN_MS / 60_000 / minutes;
-  const cpuMs = (join.cpuMs - share * idle.cpuMs).toFixed(0);
-  const bytes = kilobytes(totalOf(join) - share * totalOf(idle));
-  console.log(
-    `adding a host costs each existing host ${bytes} of traffic and ${cpuMs} ms of CPU time`,
-  );
-  list(join, 1);
-} finally {
-  lab.close();
-}
+using lab = new Lab();
+lab.kernelForwards = values['in-kernel'];
+const { hosts } = switchedHosts(lab, count + 1);
+const first = hosts.slice(0, count);
+const options = () => ({ password: PASSWORD });
+await startOneByOne(first, options);
+await waitOneMesh(first);
+const step = Math.ceil(count / WATCHED);
+const costOf = watch(
+  lab,
+  first.filter((_, index) => index % step === step >> 1),
+);
+await delay(SETTLE_MS);
+const idle = await costOf(() => delay(minutes * 60_000));
+console.log(
+  `idle traffic with ${count} hosts: ${kilobytes(totalOf(idle) / minutes)} per host per minute`,
+);
+list(idle, minutes);
+const join = await costOf(() => Promise.all([startOneByOne(hosts, options), delay(JOIN_MS)]));
+const share = JOIN_MS / 60_000 / minutes;
+const cpuMs = (join.cpuMs - share * idle.cpuMs).toFixed(0);
+const bytes = kilobytes(totalOf(join) - share * totalOf(idle));
+console.log(
+  `adding a host costs each existing host ${bytes} of traffic and ${cpuMs} ms of CPU time`,
+);
+list(join, 1);

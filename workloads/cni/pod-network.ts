@@ -106,26 +106,22 @@ export class PodNetwork {
     bandwidth,
     ...settings
   }: PodInterfaceSpec): Promise<PodAttachResult> {
-    const netns = this.#openNetns(path);
+    using netns = this.#openNetns(path);
+    const { port, link, routedElsewhere } = await this.#context.connector.attach({
+      ...settings,
+      netns,
+      interfaceName: ifName,
+      alias: ident,
+      guardsMulticast: false,
+    });
     try {
-      const { port, link, routedElsewhere } = await this.#context.connector.attach({
-        ...settings,
-        netns,
-        interfaceName: ifName,
-        alias: ident,
-        guardsMulticast: false,
-      });
-      try {
-        this.#context.hostDeps.ip.limitBandwidth(port.name, bandwidth);
-      } catch (error) {
-        await this.remove(ident);
-        throw error;
-      }
-      const inner = { name: ifName, mac: link.mac, sandbox: path };
-      return { interfaces: [{ name: port.name, mac: port.mac }, inner], routedElsewhere };
-    } finally {
-      netns.close();
+      this.#context.hostDeps.ip.limitBandwidth(port.name, bandwidth);
+    } catch (error) {
+      await this.remove(ident);
+      throw error;
     }
+    const inner = { name: ifName, mac: link.mac, sandbox: path };
+    return { interfaces: [{ name: port.name, mac: port.mac }, inner], routedElsewhere };
   }
 
   /**
@@ -133,15 +129,11 @@ export class PodNetwork {
    * down, or is not attached to the bridge.
    */
   addresses(ident: string, path: string, ifName: string): readonly string[] | null {
-    const netns = this.#openNetns(path);
-    try {
-      const found = this.#context.connector.find(netns, ifName, ident);
-      if (found === null || found.port.master !== this.#context.config.bridge) return null;
-      if (!found.port.up || !found.link.up) return null;
-      return found.link.addresses.map(formatCidr);
-    } finally {
-      netns.close();
-    }
+    using netns = this.#openNetns(path);
+    const found = this.#context.connector.find(netns, ifName, ident);
+    if (found === null || found.port.master !== this.#context.config.bridge) return null;
+    if (!found.port.up || !found.link.up) return null;
+    return found.link.addresses.map(formatCidr);
   }
 
   connectedPods(): readonly AttachedPodInterface[] {
@@ -162,12 +154,8 @@ export class PodNetwork {
    * @throws {CniError} If the namespace is invalid.
    */
   interfaceNames(path: string): readonly string[] {
-    const netns = this.#openNetns(path);
-    try {
-      return this.#context.hostDeps.ip.links(netns).map(({ name }) => name);
-    } finally {
-      netns.close();
-    }
+    using netns = this.#openNetns(path);
+    return this.#context.hostDeps.ip.links(netns).map(({ name }) => name);
   }
 
   /**

@@ -255,30 +255,26 @@ export class WorkloadReconciler {
     const place = attachments.find(({ portName }) => portName === port);
     if (place === undefined && !isNamespace(entry)) return;
     const { interfaceName: dev = WORKLOAD_INTERFACE_NAME, netnsPath = id } = place ?? {};
-    const netns = await openTargetNetns(netnsPath, hostDeps);
-    try {
-      const isPod = id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
-      const found = connector.find(netns, dev, isPod ? id : '');
-      if (found?.port.name !== port) return;
-      // Leave a link that the workload has set down. It is configured when it comes up again.
-      if (!found.link.up) return;
-      // Update the workload's IPv6 addresses, unless it is a pod or a container on a Docker
-      // network. A pod's addresses cannot change, and Docker manages the addresses on its networks.
-      if (!isPod && spec !== null) {
-        await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
-      }
-      if (spec?.multicastRoute) connector.addRoutes(netns, dev, [MULTICAST_ROUTE]);
-      connector.moveRoutes(netns, dev, routes, wanted.routes);
-      // Without a flap, a missing route was removed on purpose, such as by a chained CNI plugin.
-      if (hasFlapped(carrierChanges)) {
-        const staticRoutes = (spec?.staticRoutes ?? []).map(({ destination, gateway }) => ({
-          destination: parseCidr(destination),
-          gateway: gateway === null ? null : parseIp(gateway),
-        }));
-        connector.addRoutes(netns, dev, staticRoutes);
-      }
-    } finally {
-      netns.close();
+    using netns = await openTargetNetns(netnsPath, hostDeps);
+    const isPod = id.startsWith(CNI_ATTACHMENT_ID_PREFIX);
+    const found = connector.find(netns, dev, isPod ? id : '');
+    if (found?.port.name !== port) return;
+    // Leave a link that the workload has set down. It is configured when it comes up again.
+    if (!found.link.up) return;
+    // Update the workload's IPv6 addresses, unless it is a pod or a container on a Docker
+    // network. A pod's addresses cannot change, and Docker manages the addresses on its networks.
+    if (!isPod && spec !== null) {
+      await connector.syncDerivedIpv6(netns, found, spec.cidrs.map(parseCidr));
+    }
+    if (spec?.multicastRoute) connector.addRoutes(netns, dev, [MULTICAST_ROUTE]);
+    connector.moveRoutes(netns, dev, routes, wanted.routes);
+    // Without a flap, a missing route was removed on purpose, such as by a chained CNI plugin.
+    if (hasFlapped(carrierChanges)) {
+      const staticRoutes = (spec?.staticRoutes ?? []).map(({ destination, gateway }) => ({
+        destination: parseCidr(destination),
+        gateway: gateway === null ? null : parseIp(gateway),
+      }));
+      connector.addRoutes(netns, dev, staticRoutes);
     }
     const failure = routes.length > 0 ? this.#setResolver(id, wanted.resolver) : null;
     if (failure !== null) throw new Error(failure);

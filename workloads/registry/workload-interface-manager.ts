@@ -52,19 +52,16 @@ export class WorkloadInterfaceManager {
 
   /** Returns a target's identity and current addresses, without changing anything. */
   async identify(target: string): Promise<WorkloadIdentity> {
-    const { netns, ident } = await identifyTargetWorkload(target, this.#deps);
-    try {
-      const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
-      const addresses = this.#deps.ipv6Mapping.withoutDerived(found?.link.addresses ?? []);
-      return {
-        ident,
-        addresses,
-        portName: found?.port.name ?? deriveWorkloadVethName(netns.inode),
-        isHalfAttached: found !== null && addresses.length === 0,
-      };
-    } finally {
-      netns.close();
-    }
+    const workload = await identifyTargetWorkload(target, this.#deps);
+    using netns = workload.netns;
+    const found = this.#connector.find(netns, WORKLOAD_INTERFACE_NAME, '');
+    const addresses = this.#deps.ipv6Mapping.withoutDerived(found?.link.addresses ?? []);
+    return {
+      ident: workload.ident,
+      addresses,
+      portName: found?.port.name ?? deriveWorkloadVethName(netns.inode),
+      isHalfAttached: found !== null && addresses.length === 0,
+    };
   }
 
   /**
@@ -146,12 +143,8 @@ export class WorkloadInterfaceManager {
   }
 
   async #withTargetNetns<T>(target: string, work: (netns: NetnsHandle) => Promise<T>): Promise<T> {
-    const netns = await openTargetNetns(target, this.#deps);
-    try {
-      return await work(netns);
-    } finally {
-      netns.close();
-    }
+    using netns = await openTargetNetns(target, this.#deps);
+    return await work(netns);
   }
 }
 

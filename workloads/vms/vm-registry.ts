@@ -200,7 +200,7 @@ export class VmRegistry {
     if (entry === undefined || entry.portIndex === port) return true;
     const isOlderNic = (other: VmEntry): boolean =>
       other.isRunning && other.portIndex === port && other.boundMs < entry.lastSeenMs;
-    return !entry.isRunning && ![...this.#entries.values()].some(isOlderNic);
+    return !entry.isRunning && !this.#entries.values().some(isOlderNic);
   }
 
   /**

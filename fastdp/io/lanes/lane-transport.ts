@@ -192,7 +192,7 @@ export class LaneTransport implements OverlayTransport {
     const before = this.#steeredPeers;
     const now = new Set(usable.map(({ peer }) => peer));
     this.#steeredPeers = now;
-    for (const peer of new Set([...before, ...now])) {
+    for (const peer of before.union(now)) {
       if (before.has(peer) === now.has(peer)) continue;
       this.#steering.setLaneUsable(peer, this.#laneIndex, now.has(peer));
     }

@@ -40,22 +40,14 @@ export function testKernelForwarding(): string | null {
 }
 
 function test(): string | null {
-  const tap = Tap.open({ name: TAP });
-  try {
-    withRouteNetlink((netlink) => {
-      for (const name of ['lo', TAP]) netlink.setUp(netlink.link(name).index);
-    });
-    const options = { name: VXLAN, udpPort: PORT, tapName: TAP, mayReuseMaps: false };
-    const device = VxlanDevice.open(options, silentLogger);
-    try {
-      new BpfMacAddressMap(device.maps.addresses).setAddress(MAC, SHORT_ID);
-      return sendAround(tap, new BpfMaps(device.maps));
-    } finally {
-      device.close();
-    }
-  } finally {
-    tap.close();
-  }
+  using tap = Tap.open({ name: TAP });
+  withRouteNetlink((netlink) => {
+    for (const name of ['lo', TAP]) netlink.setUp(netlink.link(name).index);
+  });
+  const options = { name: VXLAN, udpPort: PORT, tapName: TAP, mayReuseMaps: false };
+  using device = VxlanDevice.open(options, silentLogger);
+  new BpfMacAddressMap(device.maps.addresses).setAddress(MAC, SHORT_ID);
+  return sendAround(tap, new BpfMaps(device.maps));
 }
 
 function sendAround(tap: Tap, tables: BpfMaps): string | null {

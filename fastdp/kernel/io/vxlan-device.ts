@@ -125,7 +125,7 @@ export class VxlanDevice {
    * @throws {WeaveError} If a kernel operation fails. A newly created device is then deleted.
    */
   static open(options: VxlanDeviceOptions, log: Logger): VxlanDevice {
-    const netlink = new RouteNetlink();
+    using netlink = new RouteNetlink();
     let createdLink: NetlinkLink | null = null;
     try {
       const present = netlink.findLink(options.name);
@@ -153,8 +153,6 @@ export class VxlanDevice {
       const explained = explainPortConflict(error, netlink, options);
       if (createdLink !== null) netlink.deleteLink(createdLink.index);
       throw explained;
-    } finally {
-      netlink.close();
     }
   }
 
@@ -172,12 +170,8 @@ export class VxlanDevice {
     ) as FastPathMapFds;
     const attachPoints: AttachPoint[] = [];
     const attach = (device: number, direction: TcDirection, name: string, code: Uint8Array) => {
-      const program = BpfProgram.load(name, code);
-      try {
-        attachProgram(device, direction, program);
-      } finally {
-        program.close();
-      }
+      using program = BpfProgram.load(name, code);
+      attachProgram(device, direction, program);
       attachPoints.push([name, device, direction]);
     };
     attach(this.interfaceIndex, 'out', 'weave_out', buildEgressProgram(fds, tap));
@@ -219,6 +213,10 @@ export class VxlanDevice {
   close(): void {
     for (const name of NAMES) this.maps[name].close();
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /**
@@ -240,12 +238,8 @@ export function removeVxlanDevice(name: string, tapName: string): void {
  * @throws {SysError}
  */
 export function supportsTunnelSourceAddress(): boolean {
-  const program = BpfProgram.load('weave_test', buildTunnelSourceIpFeatureProbe());
-  try {
-    return program.testRun(new Uint8Array(64)).result === 0;
-  } finally {
-    program.close();
-  }
+  using program = BpfProgram.load('weave_test', buildTunnelSourceIpFeatureProbe());
+  return program.testRun(new Uint8Array(64)).result === 0;
 }
 
 /**

@@ -151,7 +151,7 @@ export class RuleCommands {
   #listClosingRules(remaining: readonly AllowRule[]): AllowRule[] {
     const kept = new Set([EVERY_TARGET, ...remaining.map(({ to }) => to)]);
     const targets = new Set(this.#context.enforcement.rules.map(({ to }) => to));
-    return [...targets].filter((to) => !kept.has(to)).map(toClosingRule);
+    return [...targets.difference(kept)].map(toClosingRule);
   }
 
   #describeChanges(changes: readonly RuleChange[]): Pick<RuleFileReply, 'added' | 'removed'> {

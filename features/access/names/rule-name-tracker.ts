@@ -512,7 +512,7 @@ export class RuleNameTracker {
       ...state.deletions.map((deletion) => ({ host: self, deleted: deletion })),
     ]) {
       if (deleted === undefined) continue;
-      deletersByRecord.set(keyOf(deleted), [...(deletersByRecord.get(keyOf(deleted)) ?? []), host]);
+      deletersByRecord.getOrInsert(keyOf(deleted), []).push(host);
     }
     const isDeleted = (record: StaticRecord & Pick<SavedRecord, 'scope'>): boolean =>
       (deletersByRecord.get(keyOf(record)) ?? []).some(

@@ -117,7 +117,7 @@ export class RuleSource {
     const signed = new Set(
       this.#policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
     );
-    const added = [...wanted].filter((text) => !signed.has(text));
+    const added = [...wanted.difference(signed)];
     const removed = [...listEnforced(this.#policies)].filter((text) => !wanted.has(text));
     return [
       ...added.map((text) => ({ text, isActive: true })),

@@ -124,7 +124,7 @@ export class ResolverManager {
     const leasesByPath = new Map<string, DockerLease[]>();
     for (const lease of leases.list()) {
       const path = lease.endpoint?.sandbox ?? '';
-      if (path !== '') leasesByPath.set(path, [...(leasesByPath.get(path) ?? []), lease]);
+      if (path !== '') leasesByPath.getOrInsert(path, []).push(lease);
     }
     for (const [path, sandbox] of this.#sandboxes) {
       if (leasesByPath.has(path)) continue;
@@ -223,7 +223,7 @@ export class ResolverManager {
         isStarting: () => this.#isStarting(sandbox),
         expectsNames: () =>
           !this.#context.hasWaitedForPeers() ||
-          [...this.#sandboxes.values()].some((other) => this.#isStarting(other)),
+          this.#sandboxes.values().some((other) => this.#isStarting(other)),
         hasOtherNetworks: () => this.#hasOtherNetworks(sandbox),
         pending: this.#pending,
         clock: env.clock,
@@ -255,7 +255,7 @@ export class ResolverManager {
       const { engines, networks } = this.#context;
       const exist = engines
         .endpoints(container.engine, container.id)
-        .then((endpoints) => [...endpoints.keys()].some((id) => networks.get(id) === null))
+        .then((endpoints) => endpoints.keys().some((id) => networks.get(id) === null))
         .catch(() => false);
       sandbox.otherNetworks = { atMs, exist };
     }

@@ -83,8 +83,10 @@ export class OfferProber {
       const link = this.#readLink(network);
       if (link === null) continue;
       const otherGateways = this.#otherGateways(network);
-      const monitor = this.#monitors.get(network) ?? new LanMonitor(this.#prober);
-      this.#monitors.set(network, monitor);
+      const monitor = this.#monitors.getOrInsertComputed(
+        network,
+        () => new LanMonitor(this.#prober),
+      );
       const probeTargets = this.#survey.probeTargets(network);
       const seen = this.#survey.machines(network);
       const sameLan = monitor.poll({

@@ -265,7 +265,7 @@ export class RouteDirectory {
     const byNetwork = new Map<string, Gateway[]>();
     for (const gateway of all.sort((a, b) => a.offer.rank - b.offer.rank || a.name - b.name)) {
       const { network } = gateway.offer;
-      byNetwork.set(network, [...(byNetwork.get(network) ?? []), gateway]);
+      byNetwork.getOrInsert(network, []).push(gateway);
     }
     return byNetwork;
   }

@@ -71,12 +71,8 @@ export class WorkloadLanRoutes {
     for (const path of new Set(workloads.map(({ netnsPath }) => netnsPath))) {
       const interfaces = workloads.filter(({ netnsPath }) => netnsPath === path);
       try {
-        const handle = netns.open(path);
-        try {
-          ip.syncLanRoutes(handle, planRoutes(interfaces, ip.routes(handle), networks, exposed));
-        } finally {
-          handle.close();
-        }
+        using handle = netns.open(path);
+        ip.syncLanRoutes(handle, planRoutes(interfaces, ip.routes(handle), networks, exposed));
       } catch (error) {
         for (const { portName, target } of interfaces) {
           const text = `failed to install LAN routes in ${target}: ${errorText(error)}`;

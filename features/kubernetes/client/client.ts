@@ -4,14 +4,12 @@
  * Source: Kubernetes API concepts; API conventions, "Response Status Kind".
  */
 
-import { X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { request as httpRequest, type IncomingMessage, Agent as PlainAgent } from 'node:http';
 import { request as httpsRequest, Agent as TlsAgent } from 'node:https';
 import { isIP, type Socket } from 'node:net';
 import { basename } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
-import { checkServerIdentity, type PeerCertificate } from 'node:tls';
 import * as z from 'zod';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.ts';
 import { joinHostPort } from '../../../lib/core/ip.ts';
@@ -302,22 +300,11 @@ export class KubernetesClient {
     if (this.#agent !== null && this.#agent.ca === ca) return this.#agent.agent;
     // Go trusts every certificate in `ca.crt`, whereas OpenSSL by default needs a self-signed root.
     const agent = isTls
-      ? new TlsAgent({
-          keepAlive: true,
-          ca,
-          allowPartialTrustChain: true,
-          checkServerIdentity: checkHost,
-        })
+      ? new TlsAgent({ keepAlive: true, ca, allowPartialTrustChain: true })
       : new PlainAgent({ keepAlive: true });
     this.#agent = { ca, agent };
     return agent;
   }
-}
-
-/** Checks the server's name. Node 22.23 and 24.17 match no IPv6 address (nodejs/node issue 64144). */
-function checkHost(host: string, certificate: PeerCertificate): Error | undefined {
-  const hasAddress = isIP(host) === 6 && new X509Certificate(certificate.raw).checkIP(host);
-  return hasAddress ? undefined : checkServerIdentity(host, certificate);
 }
 
 /**

@@ -180,13 +180,15 @@ function doubtNodeLocalDns(
   if (!isDns || isSecondNetwork) return reply;
   if (podAt(cluster, target) !== null || nodeAt(cluster, target) !== null) return reply;
   const nodeName = podAt(cluster, source)?.nodeName;
-  const cache = [...cluster.pods.values()].find(
-    (pod) =>
-      pod.nodeName === nodeName &&
-      pod.hostNetwork &&
-      !pod.isFinished &&
-      pod.labels.get('k8s-app') === 'node-local-dns',
-  );
+  const cache = cluster.pods
+    .values()
+    .find(
+      (pod) =>
+        pod.nodeName === nodeName &&
+        pod.hostNetwork &&
+        !pod.isFinished &&
+        pod.labels.get('k8s-app') === 'node-local-dns',
+    );
   if (cache === undefined) return reply;
   const reason = `if ${namespacedName(cache)} listens on ${target}, the query stays on the pod's node, and an egress rule must allow that address instead of the DNS pods`;
   return {

@@ -448,8 +448,7 @@ export class AddressRangeReclaimer {
       if (!removedPeers.has(peer)) this.#clearAtMs.delete(peer);
     const inUse = new Set(peers.map(({ node }) => node));
     for (const [peer, node] of removedPeers) {
-      const atMs = this.#clearAtMs.get(peer) ?? nowMs + RECHECK_DELAY_MS;
-      this.#clearAtMs.set(peer, atMs);
+      const atMs = this.#clearAtMs.getOrInsert(peer, nowMs + RECHECK_DELAY_MS);
       const isGone = inUse.has(node) || this.#nodes?.has(node) === false;
       if (nowMs >= atMs && isGone && !this.#deps.isMember?.(peer)) return peer;
     }

@@ -307,16 +307,12 @@ const isExecutable = (path: string): boolean =>
 
 /** Yields a file's content. Each chunk overwrites the previous one in `buffer`. */
 async function* readChunks(path: string, buffer: Buffer, patch?: (start: Buffer) => void) {
-  const file = await open(path, 'r');
-  try {
-    for (let isFirst = true; ; isFirst = false) {
-      const chunk = buffer.subarray(0, (await file.read(buffer)).bytesRead);
-      if (chunk.length === 0) return;
-      if (isFirst) patch?.(chunk);
-      yield chunk;
-    }
-  } finally {
-    await file.close();
+  await using file = await open(path, 'r');
+  for (let isFirst = true; ; isFirst = false) {
+    const chunk = buffer.subarray(0, (await file.read(buffer)).bytesRead);
+    if (chunk.length === 0) return;
+    if (isFirst) patch?.(chunk);
+    yield chunk;
   }
 }
 

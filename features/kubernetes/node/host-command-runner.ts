@@ -43,12 +43,8 @@ export class HostCommandRunner {
    * @throws {WeaveError} `host-command-failed`, with the command's output.
    */
   async runFile(path: string, input: HostCommandInput): Promise<void> {
-    const file = await open(path, 'r');
-    try {
-      await this.run(['/proc/self/fd/3'], { ...input, fd3: file.fd });
-    } finally {
-      await file.close();
-    }
+    await using file = await open(path, 'r');
+    await this.run(['/proc/self/fd/3'], { ...input, fd3: file.fd });
   }
 
   /**

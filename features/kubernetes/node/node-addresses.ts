@@ -48,22 +48,19 @@ export function maintainHostsFile({ config, kubernetes, membership, env }: RunCo
  */
 export async function updateHostsFile(path: string, local: string, nodes: NodeAddresses | null) {
   if (nodes === null) return;
-  const file = await open(path, 'r+').catch((error: unknown) => {
+  await using file = await open(path, 'r+').catch((error: unknown) => {
     if (errorCode(error) !== 'ENOENT') throw error;
+    return null;
   });
-  if (file === undefined) return;
+  if (file === null) return;
   const lines = [...nodes].flatMap(([name, { bridgeAddress, internalIps }]) => {
     const address = (name === local && internalIps[0]) || parseIpOrNull(bridgeAddress ?? '');
     return address === null ? [] : `${address} ${name}\n`;
   });
   const text = `127.0.0.1 localhost\n::1 localhost\n${lines.sort().join('')}`;
-  try {
-    if ((await file.readFile('utf8')) === text) return;
-    // Write in place, because a container's bind mount would not follow a rename.
-    await file.truncate((await file.write(text, 0)).bytesWritten);
-  } finally {
-    await file.close();
-  }
+  if ((await file.readFile('utf8')) === text) return;
+  // Write in place, because a container's bind mount would not follow a rename.
+  await file.truncate((await file.write(text, 0)).bytesWritten);
 }
 
 /** Reports the nodes' addresses that may also mean another machine. */

@@ -160,7 +160,7 @@ export class NodeList implements ReflectorSink {
   }
 
   get hasControlPlane(): boolean {
-    return [...this.#nodes.values()].some(({ isControlPlane }) => isControlPlane);
+    return this.#nodes.values().some(({ isControlPlane }) => isControlPlane);
   }
 
   /** Returns a node's state, or undefined if there is no such node. */

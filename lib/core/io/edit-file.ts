@@ -48,29 +48,29 @@ export function editFile(
   { createIfMissing = false, encoding = 'utf8' }: EditFileOptions = {},
 ): boolean {
   const flags = constants.O_RDWR | constants.O_NOFOLLOW | constants.O_NONBLOCK;
-  const file = openSync(path, createIfMissing ? flags | constants.O_CREAT : flags);
-  try {
-    const { size, mode } = fstatSync(file);
-    if ((mode & constants.S_IFMT) !== constants.S_IFREG) {
-      throw new Error(`${path} is not a regular file`);
-    }
-    if (size > MAX_BYTES) throw new Error(`${path} is larger than ${MAX_BYTES} bytes`);
-    const oldBytes = readFileSync(file);
-    const before = oldBytes.toString(encoding);
-    const after = edit(before);
-    if (after === before) return false;
-    if (createIfMissing && size === 0) fchmodSync(file, 0o644);
-    try {
-      overwrite(file, Buffer.from(after, encoding));
-    } catch (error) {
-      // The disk is probably full, but the old content fits in the blocks that the file has.
-      overwrite(file, oldBytes);
-      throw error;
-    }
-    return true;
-  } finally {
-    closeSync(file);
+  using stack = new DisposableStack();
+  const file = stack.adopt(
+    openSync(path, createIfMissing ? flags | constants.O_CREAT : flags),
+    closeSync,
+  );
+  const { size, mode } = fstatSync(file);
+  if ((mode & constants.S_IFMT) !== constants.S_IFREG) {
+    throw new Error(`${path} is not a regular file`);
   }
+  if (size > MAX_BYTES) throw new Error(`${path} is larger than ${MAX_BYTES} bytes`);
+  const oldBytes = readFileSync(file);
+  const before = oldBytes.toString(encoding);
+  const after = edit(before);
+  if (after === before) return false;
+  if (createIfMissing && size === 0) fchmodSync(file, 0o644);
+  try {
+    overwrite(file, Buffer.from(after, encoding));
+  } catch (error) {
+    // The disk is probably full, but the old content fits in the blocks that the file has.
+    overwrite(file, oldBytes);
+    throw error;
+  }
+  return true;
 }
 
 function overwrite(file: number, bytes: Buffer): void {

@@ -68,12 +68,8 @@ export async function replaceFile(
 
 /** Syncs a directory so that newly created and renamed entries survive a power failure. */
 export async function syncDirectory(path: string): Promise<void> {
-  const directory = await open(path, 'r');
-  try {
-    await directory.sync().catch(allowUnsynced);
-  } finally {
-    await directory.close();
-  }
+  await using directory = await open(path, 'r');
+  await directory.sync().catch(allowUnsynced);
 }
 
 /** Synchronous version of `replaceFile`. */
@@ -99,15 +95,12 @@ export function writeAndRenameSync(
 }
 
 function synced(path: string, flags: string, work: (file: number) => void): void {
-  const file = openSync(path, flags, 0o600);
+  using stack = new DisposableStack();
+  const file = stack.adopt(openSync(path, flags, 0o600), closeSync);
+  work(file);
   try {
-    work(file);
-    try {
-      fsyncSync(file);
-    } catch (error) {
-      allowUnsynced(error);
-    }
-  } finally {
-    closeSync(file);
+    fsyncSync(file);
+  } catch (error) {
+    allowUnsynced(error);
   }
 }

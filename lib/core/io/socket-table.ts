@@ -61,23 +61,20 @@ export function readListeningSockets(protocol: 'tcp' | 'udp'): SocketEntry[] {
 
 /** The kernel lists the listeners first, so this stops at the first connection. */
 function readTcpListeners(path: string): SocketEntry[] {
-  const fd = openSync(path, 'r');
+  using stack = new DisposableStack();
+  const fd = stack.adopt(openSync(path, 'r'), closeSync);
   const chunk = Buffer.alloc(4096);
   const listeners: SocketEntry[] = [];
-  try {
-    for (let rest = '', bytes = readSync(fd, chunk); bytes > 0; bytes = readSync(fd, chunk)) {
-      const text = rest + chunk.toString('latin1', 0, bytes);
-      const end = text.lastIndexOf('\n') + 1;
-      rest = text.slice(end);
-      for (const socket of parseSocketTable(text.slice(0, end))) {
-        if (socket.state !== SocketState.listening) return listeners;
-        listeners.push(socket);
-      }
+  for (let rest = '', bytes = readSync(fd, chunk); bytes > 0; bytes = readSync(fd, chunk)) {
+    const text = rest + chunk.toString('latin1', 0, bytes);
+    const end = text.lastIndexOf('\n') + 1;
+    rest = text.slice(end);
+    for (const socket of parseSocketTable(text.slice(0, end))) {
+      if (socket.state !== SocketState.listening) return listeners;
+      listeners.push(socket);
     }
-    return listeners;
-  } finally {
-    closeSync(fd);
   }
+  return listeners;
 }
 
 /** Like `readSockets`, but returns an empty list instead of throwing. */

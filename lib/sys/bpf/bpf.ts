@@ -257,6 +257,10 @@ export class BpfProgram {
   close(): void {
     libc.close(this.fd);
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /**
@@ -265,20 +269,20 @@ export class BpfProgram {
  * @throws {SysError} `EPERM` or `ENOENT`.
  */
 export function openProgramMaps(programId: number): BpfMap[] {
-  const program = openBpfObjectById(BpfCommand.programById, programId, 'program');
-  try {
-    const ids = new NativeMemory(MAX_MAPS * 4);
-    const info = new NativeMemory(INFO_BYTES);
-    info.setInt(52, MAX_MAPS);
-    info.setPointer(56, ids);
-    readInfo(program, info);
-    const count = Math.min(info.getInt(52), MAX_MAPS);
-    const maps: BpfMap[] = [];
-    for (let i = 0; i < count; i++) maps.push(openMap(ids.getInt(i * 4)));
-    return maps;
-  } finally {
-    libc.close(program);
-  }
+  using stack = new DisposableStack();
+  const program = stack.adopt(
+    openBpfObjectById(BpfCommand.programById, programId, 'program'),
+    libc.close,
+  );
+  const ids = new NativeMemory(MAX_MAPS * 4);
+  const info = new NativeMemory(INFO_BYTES);
+  info.setInt(52, MAX_MAPS);
+  info.setPointer(56, ids);
+  readInfo(program, info);
+  const count = Math.min(info.getInt(52), MAX_MAPS);
+  const maps: BpfMap[] = [];
+  for (let i = 0; i < count; i++) maps.push(openMap(ids.getInt(i * 4)));
+  return maps;
 }
 
 /** Returns the name of the program with the given descriptor. */

@@ -41,12 +41,8 @@ export function loadIngressInjector(interfaceName: string): BpfProgram {
 
 /** Injects a single frame; see `loadIngressInjector`. */
 export function injectIngressFrame(interfaceName: string, frame: Uint8Array): void {
-  const program = loadIngressInjector(interfaceName);
-  try {
-    program.testRun(frame);
-  } finally {
-    program.close();
-  }
+  using program = loadIngressInjector(interfaceName);
+  program.testRun(frame);
 }
 
 /**
@@ -57,28 +53,22 @@ export function injectIngressFrame(interfaceName: string, frame: Uint8Array): vo
 export function sendRawIpPacket(packet: Uint8Array, egress?: string): boolean {
   const isIpv6 = (packet[0] as number) >> 4 === 6;
   const domain = isIpv6 ? AF_INET6 : AF_INET;
-  const fd = createSocket(domain, SOCK_RAW, IPPROTO_RAW, 'raw');
-  try {
-    if (egress !== undefined) {
-      setIntSocketOption(fd, SOL_SOCKET, SO_BINDTOIFINDEX, libc.ifNameToIndex(egress));
-      const source = isIpv6 ? packet.subarray(8, 24) : packet.subarray(12, 16);
-      const from = new NativeMemory(SOCKADDR_BYTES);
-      const address = SocketAddress.of({ ip: ipFromBytes(source), port: 0 });
-      // Binding selects the source-based routing rules. If it fails, the interface still applies.
-      libc.bind(fd, from.bytes, from.setSocketAddress(0, address));
-    }
-    const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
-    const to = new NativeMemory(SOCKADDR_BYTES);
-    // Raw sockets do not use a port number.
-    const bytes = to.setSocketAddress(
-      0,
-      SocketAddress.of({ ip: ipFromBytes(destination), port: 0 }),
-    );
-    const sent = libc.sendto(fd, packet, packet.length, 0, to.bytes, bytes);
-    if (sent < 0 && errno() === Errno.EPERM) return false;
-    checkSyscall(sent, 'sendto', 'raw');
-    return true;
-  } finally {
-    libc.close(fd);
+  using stack = new DisposableStack();
+  const fd = stack.adopt(createSocket(domain, SOCK_RAW, IPPROTO_RAW, 'raw'), libc.close);
+  if (egress !== undefined) {
+    setIntSocketOption(fd, SOL_SOCKET, SO_BINDTOIFINDEX, libc.ifNameToIndex(egress));
+    const source = isIpv6 ? packet.subarray(8, 24) : packet.subarray(12, 16);
+    const from = new NativeMemory(SOCKADDR_BYTES);
+    const address = SocketAddress.of({ ip: ipFromBytes(source), port: 0 });
+    // Binding selects the source-based routing rules. If it fails, the interface still applies.
+    libc.bind(fd, from.bytes, from.setSocketAddress(0, address));
   }
+  const destination = isIpv6 ? packet.subarray(24, 40) : packet.subarray(16, 20);
+  const to = new NativeMemory(SOCKADDR_BYTES);
+  // Raw sockets do not use a port number.
+  const bytes = to.setSocketAddress(0, SocketAddress.of({ ip: ipFromBytes(destination), port: 0 }));
+  const sent = libc.sendto(fd, packet, packet.length, 0, to.bytes, bytes);
+  if (sent < 0 && errno() === Errno.EPERM) return false;
+  checkSyscall(sent, 'sendto', 'raw');
+  return true;
 }

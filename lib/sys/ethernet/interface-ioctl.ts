@@ -22,10 +22,7 @@ export function runInterfaceIoctl(
   argument: NativeMemory,
   operation: string,
 ): void {
-  const fd = createSocket(AF_INET, SOCK_DGRAM, 0);
-  try {
-    checkSyscall(libc.ioctl(fd, request, argument.bytes), 'ioctl', operation);
-  } finally {
-    libc.close(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(createSocket(AF_INET, SOCK_DGRAM, 0), libc.close);
+  checkSyscall(libc.ioctl(fd, request, argument.bytes), 'ioctl', operation);
 }

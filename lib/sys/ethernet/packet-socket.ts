@@ -26,20 +26,17 @@ const MAX_FRAMES = 256;
 export function sendFrame(interfaceName: string, frame: Uint8Array): void {
   const index = libc.ifNameToIndex(interfaceName);
   if (index === 0) throw sysError('if_nametoindex', interfaceName);
-  const fd = createSocket(AF_PACKET, SOCK_RAW, 0, 'AF_PACKET');
-  try {
-    const to = new NativeMemory(SOCKADDR_LL_BYTES);
-    to.setShort(0, AF_PACKET);
-    // Copy the EtherType from the frame, where it is already in network byte order.
-    to.bytes.set(frame.subarray(12, 14), 2);
-    to.setInt(4, index);
-    to.bytes[11] = MAC_BYTES;
-    to.bytes.set(frame.subarray(0, MAC_BYTES), 12);
-    const sent = libc.sendto(fd, frame, frame.length, 0, to.bytes, to.bytes.length);
-    checkSyscall(sent, 'sendto', `frame on ${interfaceName}`);
-  } finally {
-    libc.close(fd);
-  }
+  using stack = new DisposableStack();
+  const fd = stack.adopt(createSocket(AF_PACKET, SOCK_RAW, 0, 'AF_PACKET'), libc.close);
+  const to = new NativeMemory(SOCKADDR_LL_BYTES);
+  to.setShort(0, AF_PACKET);
+  // Copy the EtherType from the frame, where it is already in network byte order.
+  to.bytes.set(frame.subarray(12, 14), 2);
+  to.setInt(4, index);
+  to.bytes[11] = MAC_BYTES;
+  to.bytes.set(frame.subarray(0, MAC_BYTES), 12);
+  const sent = libc.sendto(fd, frame, frame.length, 0, to.bytes, to.bytes.length);
+  checkSyscall(sent, 'sendto', `frame on ${interfaceName}`);
 }
 
 /**

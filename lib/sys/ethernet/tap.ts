@@ -206,6 +206,10 @@ export class Tap {
   close(): void {
     libc.close(this.fd);
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /** Creates the device or attaches to an existing one, and returns its name. */

@@ -133,15 +133,11 @@ export class Conntrack {
    * @throws {SysError} If the kernel lacks nf_conntrack_netlink, for example.
    */
   static deleteFlows(matches: (flow: ConntrackFlow) => boolean): void {
-    const conntrack = new Conntrack();
-    try {
-      const dump = conntrack.#netlink.request(buildDump(ALL_FAMILIES), 'list conntrack entries');
-      for (const { body } of dump) {
-        const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
-        if (matches(describeFlow(entry))) conntrack.#delete(body.readUInt8(0), entry);
-      }
-    } finally {
-      conntrack.close();
+    using conntrack = new Conntrack();
+    const dump = conntrack.#netlink.request(buildDump(ALL_FAMILIES), 'list conntrack entries');
+    for (const { body } of dump) {
+      const entry = parseNetlinkAttributes(body.subarray(NFGENMSG_BYTES));
+      if (matches(describeFlow(entry))) conntrack.#delete(body.readUInt8(0), entry);
     }
   }
 
@@ -175,6 +171,10 @@ export class Conntrack {
 
   close(): void {
     this.#netlink.close();
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
   }
 
   /** Deletes one conntrack entry. Returns false if it no longer exists. */

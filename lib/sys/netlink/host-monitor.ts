@@ -108,16 +108,12 @@ export class HostMonitor {
    */
   interfaces(): HostInterfaces {
     this.#readRouteEvents();
-    const netlink = this.#enter(() => new RouteNetlink());
-    try {
-      const links = this.#refreshLinks(netlink);
-      const addresses = this.#addresses ?? netlink.addresses();
-      if (this.#sockets !== null) [this.#links, this.#addresses] = [links, addresses];
-      this.#staleLinks.clear();
-      return { links: [...links.values()].sort((a, b) => a.index - b.index), addresses };
-    } finally {
-      netlink.close();
-    }
+    using netlink = this.#enter(() => new RouteNetlink());
+    const links = this.#refreshLinks(netlink);
+    const addresses = this.#addresses ?? netlink.addresses();
+    if (this.#sockets !== null) [this.#links, this.#addresses] = [links, addresses];
+    this.#staleLinks.clear();
+    return { links: [...links.values()].sort((a, b) => a.index - b.index), addresses };
   }
 
   /**

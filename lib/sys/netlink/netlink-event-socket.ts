@@ -118,6 +118,10 @@ export class NetlinkEventSocket {
   close(): void {
     closeInBackground(this.fd);
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /**

@@ -142,6 +142,10 @@ export class Netlink {
     else libc.close(this.#fd);
   }
 
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
   #receive(operation: string): NetlinkMessage[] {
     let bytes = libc.read(this.#fd, received, RECEIVE_BYTES);
     while (bytes < 0 && errno() === Errno.EINTR) {

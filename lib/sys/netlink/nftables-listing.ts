@@ -70,18 +70,14 @@ export const readNftablesCounters = (family: number, table: string) =>
 
 /** Returns the packets of the named counters in the tables of any family, summed by name. */
 export function sumNftablesCounters(tables: readonly string[]): Record<string, number> {
-  const netlink = new Netlink(NETLINK_NETFILTER);
+  using netlink = new Netlink(NETLINK_NETFILTER);
   const sums: Record<string, number> = Object.create(null);
-  try {
-    for (const table of tables) {
-      const objects = netlink.dump(() => buildObjectsRequest(ANY_FAMILY, table), 'list counters');
-      for (const [name, { packets }] of objects.map(parseCounter))
-        sums[name] = (sums[name] ?? 0) + packets;
-    }
-    return sums;
-  } finally {
-    netlink.close();
+  for (const table of tables) {
+    const objects = netlink.dump(() => buildObjectsRequest(ANY_FAMILY, table), 'list counters');
+    for (const [name, { packets }] of objects.map(parseCounter))
+      sums[name] = (sums[name] ?? 0) + packets;
   }
+  return sums;
 }
 
 const buildObjectsRequest = (family: number, table: string): NetlinkWriter =>
@@ -104,7 +100,7 @@ function parseCounter({ body }: NetlinkMessage) {
  * the rule gets a new handle.
  */
 export function hashNftablesTable(family: number, table: string): string {
-  const netlink = new Netlink(NETLINK_NETFILTER);
+  using netlink = new Netlink(NETLINK_NETFILTER);
   const name = Buffer.from(`${table}\0`);
   const list = (type: number, set?: string): Buffer[] => {
     const request = (): NetlinkWriter => {
@@ -121,32 +117,28 @@ export function hashNftablesTable(family: number, table: string): string {
         .filter((body) => name.equals(body.subarray(4, 4 + name.length)))
     );
   };
-  try {
-    const tables = list(NFT_MESSAGES.getTable);
-    if (tables.length === 0) return '';
-    const hash = createHash('sha256');
-    for (const part of [...tables, ...list(NFT_MESSAGES.getChain)]) hash.update(part);
-    for (const rule of list(NFT_MESSAGES.getRule)) {
-      hash.update(rule.includes('counter') ? ruleDigest(parseNetlinkAttributes(rule)) : rule);
-    }
-    for (const set of list(NFT_MESSAGES.getSet).map((body) => parseNetlinkAttributes(body))) {
-      const flags = set.get(SET.flags)?.readUInt32BE() ?? 0;
-      // Skip constant sets, because they cannot be modified.
-      if ((flags & SET_CONSTANT) !== 0) continue;
-      for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
-      if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
-      for (const elements of list(
-        NFT_MESSAGES.getElements,
-        parseStringAttribute(set.get(SET.name)),
-      )) {
-        const parts = (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements);
-        for (const part of parts) hash.update(part);
-      }
-    }
-    return hash.digest('hex');
-  } finally {
-    netlink.close();
+  const tables = list(NFT_MESSAGES.getTable);
+  if (tables.length === 0) return '';
+  const hash = createHash('sha256');
+  for (const part of [...tables, ...list(NFT_MESSAGES.getChain)]) hash.update(part);
+  for (const rule of list(NFT_MESSAGES.getRule)) {
+    hash.update(rule.includes('counter') ? ruleDigest(parseNetlinkAttributes(rule)) : rule);
   }
+  for (const set of list(NFT_MESSAGES.getSet).map((body) => parseNetlinkAttributes(body))) {
+    const flags = set.get(SET.flags)?.readUInt32BE() ?? 0;
+    // Skip constant sets, because they cannot be modified.
+    if ((flags & SET_CONSTANT) !== 0) continue;
+    for (const type of Object.values(SET)) hash.update(set.get(type) ?? EMPTY);
+    if ((flags & SET_FILLED_BY_RULES) !== 0) continue;
+    for (const elements of list(
+      NFT_MESSAGES.getElements,
+      parseStringAttribute(set.get(SET.name)),
+    )) {
+      const parts = (flags & SET_TIMEOUT) === 0 ? [elements] : permanentElements(elements);
+      for (const part of parts) hash.update(part);
+    }
+  }
+  return hash.digest('hex');
 }
 
 const permanentElements = (elements: Buffer): Buffer[] =>
@@ -247,12 +239,8 @@ function parseChain({ body }: NetlinkMessage): NftChainInfo {
 }
 
 function dump(makeRequest: () => NetlinkWriter): NetlinkMessage[] {
-  const netlink = new Netlink(NETLINK_NETFILTER);
-  try {
-    return netlink.dump(makeRequest, 'list nftables rules');
-  } finally {
-    netlink.close();
-  }
+  using netlink = new Netlink(NETLINK_NETFILTER);
+  return netlink.dump(makeRequest, 'list nftables rules');
 }
 
 const REQUEST = NLM_F_REQUEST | NLM_F_DUMP;
@@ -264,13 +252,9 @@ const NFTA_GEN_ID = 1;
  * @throws {SysError} If the netlink request fails.
  */
 export function readNftablesGeneration(): number {
-  const netlink = new Netlink(NETLINK_NETFILTER);
-  try {
-    const request = new NetlinkWriter(NFT_MESSAGES.getGeneration, NLM_F_REQUEST | NLM_F_ACK);
-    const [reply] = netlink.request(request.u8(0, 0, 0, 0), 'read the ruleset generation');
-    const id = parseNetlinkAttributes(reply?.body.subarray(NFGENMSG_BYTES)).get(NFTA_GEN_ID);
-    return id?.readUInt32BE() ?? Number.NaN;
-  } finally {
-    netlink.close();
-  }
+  using netlink = new Netlink(NETLINK_NETFILTER);
+  const request = new NetlinkWriter(NFT_MESSAGES.getGeneration, NLM_F_REQUEST | NLM_F_ACK);
+  const [reply] = netlink.request(request.u8(0, 0, 0, 0), 'read the ruleset generation');
+  const id = parseNetlinkAttributes(reply?.body.subarray(NFGENMSG_BYTES)).get(NFTA_GEN_ID);
+  return id?.readUInt32BE() ?? Number.NaN;
 }

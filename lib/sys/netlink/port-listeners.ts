@@ -60,23 +60,19 @@ function dumpListeners(transport: 'udp' | 'tcp', port: number): Listener[] {
   const { number, state } = TRANSPORTS[transport];
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(port, 0);
-  const netlink = new Netlink(NETLINK_SOCK_DIAG);
-  try {
-    return [AF_INET, AF_INET6].flatMap((family) => {
-      const request = new NetlinkWriter(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP)
-        .u8(family, number, 0, 0)
-        .u32(1 << state)
-        .bytes(id);
-      return netlink.request(request, 'list listening sockets').map(({ body }) => {
-        const at = RESPONSE.id + 4;
-        const attributes = parseNetlinkAttributes(body.subarray(RESPONSE.bytes));
-        return {
-          address: ipFromBytes(body.subarray(at, at + (family === AF_INET ? 4 : 16))),
-          isIpv6Only: attributes.get(INET_DIAG_SKV6ONLY)?.[0] === 1,
-        };
-      });
+  using netlink = new Netlink(NETLINK_SOCK_DIAG);
+  return [AF_INET, AF_INET6].flatMap((family) => {
+    const request = new NetlinkWriter(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP)
+      .u8(family, number, 0, 0)
+      .u32(1 << state)
+      .bytes(id);
+    return netlink.request(request, 'list listening sockets').map(({ body }) => {
+      const at = RESPONSE.id + 4;
+      const attributes = parseNetlinkAttributes(body.subarray(RESPONSE.bytes));
+      return {
+        address: ipFromBytes(body.subarray(at, at + (family === AF_INET ? 4 : 16))),
+        isIpv6Only: attributes.get(INET_DIAG_SKV6ONLY)?.[0] === 1,
+      };
     });
-  } finally {
-    netlink.close();
-  }
+  });
 }

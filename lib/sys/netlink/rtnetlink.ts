@@ -245,6 +245,10 @@ export class RouteNetlink {
     this.#socket.close();
   }
 
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
   /**
    * Returns the interface with the given name or index.
    * @throws {SysError} `ENODEV` if it does not exist.
@@ -753,12 +757,8 @@ const bytesOf = (mac: string): Uint8Array => Buffer.from(mac.replaceAll(':', '')
  * socket. `work` must be synchronous.
  */
 export function withRouteNetlink<T>(work: (netlink: RouteNetlink) => T): T {
-  const netlink = new RouteNetlink();
-  try {
-    return work(netlink);
-  } finally {
-    netlink.close();
-  }
+  using netlink = new RouteNetlink();
+  return work(netlink);
 }
 
 /**

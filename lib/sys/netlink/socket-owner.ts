@@ -50,7 +50,7 @@ export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): 
     .u8(family, IPPROTO_TCP, 0, 0)
     .u32(ALL_STATES)
     .bytes(id);
-  const netlink = new Netlink(NETLINK_SOCK_DIAG);
+  using netlink = new Netlink(NETLINK_SOCK_DIAG);
   try {
     const body = netlink.request(request, 'look up socket owner')[0]?.body;
     if (body === undefined || body.length < RESPONSE.bytes) return null;
@@ -63,8 +63,6 @@ export function findTcpSocketOwnerUid(local: TcpEndpoint, remote: TcpEndpoint): 
     // The socket does not exist, or the kernel lacks the `tcp_diag` module.
     if (hasErrno(error, Errno.ENOENT)) return null;
     throw error;
-  } finally {
-    netlink.close();
   }
 }
 

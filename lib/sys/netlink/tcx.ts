@@ -50,7 +50,11 @@ export function attachTcx(device: number, direction: TcDirection, program: Loade
     bpf(BpfCommand.attach, attribute, `attach program ${program.name}`);
     return true;
   }
-  const old = openBpfObjectById(BpfCommand.programById, before.id, 'program');
+  using stack = new DisposableStack();
+  const old = stack.adopt(
+    openBpfObjectById(BpfCommand.programById, before.id, 'program'),
+    libc.close,
+  );
   try {
     bpf(
       BpfCommand.attach,
@@ -60,8 +64,6 @@ export function attachTcx(device: number, direction: TcDirection, program: Loade
   } catch (error) {
     // The kernel refuses to replace a program with itself.
     if (!hasErrno(error, Errno.EEXIST)) throw error;
-  } finally {
-    libc.close(old);
   }
   return true;
 }
@@ -70,13 +72,13 @@ export function attachTcx(device: number, direction: TcDirection, program: Loade
 export function detachTcx(device: number, direction: TcDirection, name: string): void {
   for (const program of listTcxPrograms(device, direction)) {
     if (program.name !== name) continue;
-    const fd = openBpfObjectById(BpfCommand.programById, program.id, 'program');
-    try {
-      const attribute = new BpfAttr().setUint32s(0, device, fd, ATTACH_TYPES[direction]);
-      bpf(BpfCommand.detach, attribute, `detach program ${name}`);
-    } finally {
-      libc.close(fd);
-    }
+    using stack = new DisposableStack();
+    const fd = stack.adopt(
+      openBpfObjectById(BpfCommand.programById, program.id, 'program'),
+      libc.close,
+    );
+    const attribute = new BpfAttr().setUint32s(0, device, fd, ATTACH_TYPES[direction]);
+    bpf(BpfCommand.detach, attribute, `detach program ${name}`);
   }
 }
 

@@ -131,24 +131,18 @@ export function listAttachedPrograms(device: number, direction: TcDirection): At
 }
 
 function filters(device: number, direction: TcDirection): AttachedProgram[] {
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    const flags = NLM_F_REQUEST | NLM_F_DUMP;
-    const request = (): NetlinkWriter =>
-      message(RTM_GETTFILTER, flags, device, 0, PARENTS[direction]);
-    return socket.dump(request, 'list tc filters').flatMap(({ body }) => {
-      const filter = parseNetlinkAttributes(body.subarray(BODY_BYTES));
-      const options = filter.get(TCA_OPTIONS);
-      if (parseStringAttribute(filter.get(TCA_KIND)) !== 'bpf' || options === undefined) return [];
-      const program = parseNetlinkAttributes(options);
-      const id = program.get(TCA_BPF.id)?.readUInt32LE(0);
-      return id === undefined
-        ? []
-        : [{ id, name: parseStringAttribute(program.get(TCA_BPF.name)) }];
-    });
-  } finally {
-    socket.close();
-  }
+  using socket = new Netlink(NETLINK_ROUTE);
+  const flags = NLM_F_REQUEST | NLM_F_DUMP;
+  const request = (): NetlinkWriter =>
+    message(RTM_GETTFILTER, flags, device, 0, PARENTS[direction]);
+  return socket.dump(request, 'list tc filters').flatMap(({ body }) => {
+    const filter = parseNetlinkAttributes(body.subarray(BODY_BYTES));
+    const options = filter.get(TCA_OPTIONS);
+    if (parseStringAttribute(filter.get(TCA_KIND)) !== 'bpf' || options === undefined) return [];
+    const program = parseNetlinkAttributes(options);
+    const id = program.get(TCA_BPF.id)?.readUInt32LE(0);
+    return id === undefined ? [] : [{ id, name: parseStringAttribute(program.get(TCA_BPF.name)) }];
+  });
 }
 
 export interface TbfParameters {
@@ -236,10 +230,6 @@ function message(
 }
 
 function sendRequest(writer: NetlinkWriter, operation: string): void {
-  const socket = new Netlink(NETLINK_ROUTE);
-  try {
-    socket.request(writer, operation);
-  } finally {
-    socket.close();
-  }
+  using socket = new Netlink(NETLINK_ROUTE);
+  socket.request(writer, operation);
 }

@@ -141,6 +141,10 @@ export class UdpSocketPair {
     libc.close(this.plainFd);
     libc.close(this.dfFd);
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 function openSocket(
@@ -200,20 +204,20 @@ function withRoute<T>(
   source: SocketAddress | null,
   query: (fd: number) => T,
 ): T {
-  const fd = createSocket(OPTIONS[remote.family].domain, SOCK_DGRAM, 0, 'UDP');
-  try {
-    const address = new NativeMemory(SOCKADDR_BYTES);
-    if (source !== null) {
-      const length = address.setSocketAddress(0, source);
-      checkSyscall(libc.bind(fd, address.bytes, length), 'bind', 'route query');
-    }
-    setRouteOptions(fd, remote.family, PMTUDISC_DO);
-    const length = address.setSocketAddress(0, remote);
-    checkSyscall(libc.connect(fd, address.bytes, length), 'connect', 'route query');
-    return query(fd);
-  } finally {
-    libc.close(fd);
+  using stack = new DisposableStack();
+  const fd = stack.adopt(
+    createSocket(OPTIONS[remote.family].domain, SOCK_DGRAM, 0, 'UDP'),
+    libc.close,
+  );
+  const address = new NativeMemory(SOCKADDR_BYTES);
+  if (source !== null) {
+    const length = address.setSocketAddress(0, source);
+    checkSyscall(libc.bind(fd, address.bytes, length), 'bind', 'route query');
   }
+  setRouteOptions(fd, remote.family, PMTUDISC_DO);
+  const length = address.setSocketAddress(0, remote);
+  checkSyscall(libc.connect(fd, address.bytes, length), 'connect', 'route query');
+  return query(fd);
 }
 
 /**

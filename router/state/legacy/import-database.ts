@@ -130,7 +130,8 @@ async function importAddresses(
 }
 
 function readState(path: string): LegacyRouterState | null {
-  const file = openSync(path, 'r');
+  using stack = new DisposableStack();
+  const file = stack.adopt(openSync(path, 'r'), closeSync);
   try {
     // A running Weave Net 2 router holds this lock and may change the file at any time.
     if (!tryLock(file)) {
@@ -146,7 +147,5 @@ function readState(path: string): LegacyRouterState | null {
       'migration-damaged',
       `cannot import the Weave Net 2 database ${path}: ${errorText(error)}; restore it from a backup, or move it aside to start without its addresses`,
     );
-  } finally {
-    closeSync(file);
   }
 }

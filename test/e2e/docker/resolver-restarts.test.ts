@@ -3,10 +3,12 @@
  *
  * @tools docker iptables
  */
+
 import assert from 'node:assert/strict';
 import type { TestContext } from 'node:test';
 import { DnsDiversion } from '../../../features/docker/resolver/dns-diversion.ts';
 import { e2e, PASSWORD } from '../../support/e2e.ts';
+import { netnsHandle } from '../../support/fakes/netns-handle.ts';
 import { DockerHost } from '../../support/lab/docker.ts';
 import type { Host } from '../../support/lab/host.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
@@ -46,7 +48,7 @@ resolverTest(
     assert.deepEqual(await lookUp(shell, 'db'), [local]);
 
     // If no router follows a hand-over, the diversion expires.
-    const netns = { path: `/proc/${shell}/ns/net`, inode: 0, close: () => {} };
+    const netns = netnsHandle(`/proc/${shell}/ns/net`);
     const diversion = new DnsDiversion(netns);
     diversion.keepUntil(Date.now() + 600_000);
     assert.equal(await lookUp(shell, 'db', 'udp', 500), null);

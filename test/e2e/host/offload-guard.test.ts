@@ -4,11 +4,13 @@
  *
  * @safety
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { BpfOffloadGuard } from '../../../host/linux/offload-guard.ts';
 import { setSocketBufferSizes } from '../../../lib/sys/socket-options.ts';
 import { testEnv } from '../../support/env.ts';
+import { netnsHandle } from '../../support/fakes/netns-handle.ts';
 import { Lab } from '../../support/lab/lab.ts';
 import { requireBpf } from '../../support/requirements.ts';
 import { runSync } from '../../support/shell.ts';
@@ -55,7 +57,7 @@ test('the guard drops every hostile offload request, and no harmless one', async
   const unguarded = await listLeaks();
   assert.notDeepEqual(unguarded, []);
   t.diagnostic(`without the guard, ${unguarded.length} hostile frames pass`);
-  const host = { path: `/run/netns/${netns}`, inode: 0, close: () => {} };
+  const host = netnsHandle(`/run/netns/${netns}`);
   new BpfOffloadGuard(host, testEnv()).attach(PORT);
   assert.deepEqual(await listLeaks(), []);
 });

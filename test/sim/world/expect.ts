@@ -43,7 +43,7 @@ export function isConverged(nodes: readonly SimNode[]): boolean {
     const { peers } = node.mesh.topology;
     if (peers.size !== names.size || formatTopologyView(node) !== view) return false;
     const { unicast } = node.mesh.routes;
-    return unicast.size === names.size - 1 && [...unicast.keys()].every((name) => names.has(name));
+    return unicast.size === names.size - 1 && unicast.keys().every((name) => names.has(name));
   });
 }
 

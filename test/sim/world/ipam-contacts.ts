@@ -103,9 +103,7 @@ export class IpamInvariantChecker {
   }
 
   #idOf(host: IpamHost): number {
-    const id = this.#ids.get(host) ?? this.#ids.size;
-    this.#ids.set(host, id);
-    return id;
+    return this.#ids.getOrInsert(host, this.#ids.size);
   }
 }
 

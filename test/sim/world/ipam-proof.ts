@@ -147,7 +147,7 @@ export class IpamProofChecker {
   #checkDonation(): void {
     const { name, workloads } = this.#host;
     const lost = subtractRanges(rangesOf(this.#previousDisk, name), rangesOf(this.#disk, name));
-    const isFree = ![...workloads.keys()].some((address) => isAddressInRanges(lost, address));
+    const isFree = !workloads.keys().some((address) => isAddressInRanges(lost, address));
     this.#assert(2, isFree, 'donated an address that it uses');
     this.#checkConfirmations('donated a range', null);
   }
@@ -240,16 +240,14 @@ export class IpamProofChecker {
 
   #recordOf(peer: PeerName): PeerRecord {
     const nowMs = this.#deps.nowMs();
-    const record = this.#records.get(peer) ?? {
+    return this.#records.getOrInsertComputed(peer, () => ({
       unconfirmedSinceMs: nowMs,
       connectedAtMs: nowMs,
       latest: null,
       latestEver: null,
       heardAtMs: Number.NEGATIVE_INFINITY,
       confirmedDonations: [],
-    };
-    this.#records.set(peer, record);
-    return record;
+    }));
   }
 
   #assert(step: number, holds: boolean, text: string): void {

@@ -217,7 +217,7 @@ export class IpamWorld {
   /** Passes the host's revocations on, with the delay of any other message. */
   #spreadRevocations(host: IpamHost): void {
     for (const other of host.revoked.size === 0 ? [] : this.up) {
-      const news = [...host.revoked].filter((name) => !other.revoked.has(name));
+      const news = [...host.revoked.difference(other.revoked)];
       const deliver = (): void => {
         if (news.every((name) => other.revoked.has(name))) return;
         for (const name of news) other.revoked.add(name);

@@ -21,7 +21,7 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
     sysctl: { exists: () => false, read: () => null, writeAll: ignore, retryFailedWrites: ignore },
     nft: {
       apply: async () => {},
-      openSocket: () => ({ commit: ignore, close: ignore }),
+      openSocket: () => ({ commit: ignore, close: ignore, [Symbol.dispose]: ignore }),
       changeElements: ignore,
       fingerprint: () => '',
       watch: () => async () => {},

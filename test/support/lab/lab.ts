@@ -227,6 +227,10 @@ export class Lab {
     for (const undo of this.#undo) undo();
     rmSync(this.folder, { recursive: true, force: true });
   }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
 }
 
 /**

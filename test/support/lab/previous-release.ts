@@ -1,5 +1,5 @@
 /** Builds the previous release of this project from its Git history. */
-import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempDisposableSync, renameSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { inOuterNetwork } from '../outer-network.ts';
@@ -43,14 +43,11 @@ export async function requirePreviousRelease(
 /** Builds a commit in a temporary directory, which is renamed to `folder` on success. */
 async function build(commit: string, folder: string): Promise<void> {
   mkdirSync(dirname(folder), { recursive: true });
-  const started = mkdtempSync(`${folder}.`);
+  using temporary = mkdtempDisposableSync(`${folder}.`);
+  const started = temporary.path;
   const script = `git -C "$1" archive "$2" | tar -x -C "$3"; cd "$3"
     npm ci --prefer-offline --no-audit --no-fund; npm run build`;
-  try {
-    const argv = ['sh', '-ec', script, 'sh', projectRoot, commit, started];
-    await runOk(inOuterNetwork(argv), { timeoutMs: BUILD_MS });
-    renameSync(started, folder);
-  } finally {
-    rmSync(started, { recursive: true, force: true });
-  }
+  const argv = ['sh', '-ec', script, 'sh', projectRoot, commit, started];
+  await runOk(inOuterNetwork(argv), { timeoutMs: BUILD_MS });
+  renameSync(started, folder);
 }

@@ -2,7 +2,7 @@
  * Boots Debian's User-mode Linux with the test machine's file system mounted read-only, to test
  * features that the machine's own kernel may lack. Source: user-mode-linux(1).
  */
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempDisposableSync, readdirSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { TestContext } from 'node:test';
@@ -27,15 +27,12 @@ export function requireUserModeLinux(t: Pick<TestContext, 'skip'>): UserModeLinu
 }
 
 async function runScript(script: string, timeoutMs: number): Promise<string> {
-  const folder = mkdtempSync(join(tmpdir(), 'weave-uml-'));
-  try {
-    const argv = bootCommand(folder, script, ['mem=768M']);
-    const { stdout, stderr } = await run(argv, { timeoutMs });
-    if (stdout.includes(END)) return stdout;
-    throw new Error(`user-mode Linux did not finish:\n${stdout}${stderr}`);
-  } finally {
-    rmSync(folder, { recursive: true, force: true });
-  }
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-uml-'));
+  const folder = temporary.path;
+  const argv = bootCommand(folder, script, ['mem=768M']);
+  const { stdout, stderr } = await run(argv, { timeoutMs });
+  if (stdout.includes(END)) return stdout;
+  throw new Error(`user-mode Linux did not finish:\n${stdout}${stderr}`);
 }
 
 /**

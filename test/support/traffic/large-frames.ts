@@ -47,27 +47,19 @@ export function sendLargeFrames(
     memory.setShort(2 + at * 2, value);
   }
   const frameBytes = VNET_HEADER_BYTES + bytes.length;
-  const fd = checkSyscall(
-    libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0),
-    'socket',
-    'AF_PACKET',
+  using stack = new DisposableStack();
+  const fd = stack.adopt(
+    checkSyscall(libc.socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC, 0), 'socket', 'AF_PACKET'),
+    libc.close,
   );
-  try {
-    setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
-    memory.setShort(frameBytes, AF_PACKET);
-    memory.setInt(frameBytes + 4, libc.ifNameToIndex(device));
-    checkSyscall(
-      libc.bind(fd, memory.bytes.subarray(frameBytes), SOCKADDR_LL_BYTES),
-      'bind',
-      device,
-    );
-    let sent = 0;
-    for (let i = 0; i < count; i++) {
-      if (libc.write(fd, memory.bytes, frameBytes) === frameBytes) sent++;
-      else if (sent === 0) throw sysError('write', 'a large frame');
-    }
-    return sent;
-  } finally {
-    libc.close(fd);
+  setIntSocketOption(fd, SOL_PACKET, PACKET_VNET_HDR, 1);
+  memory.setShort(frameBytes, AF_PACKET);
+  memory.setInt(frameBytes + 4, libc.ifNameToIndex(device));
+  checkSyscall(libc.bind(fd, memory.bytes.subarray(frameBytes), SOCKADDR_LL_BYTES), 'bind', device);
+  let sent = 0;
+  for (let i = 0; i < count; i++) {
+    if (libc.write(fd, memory.bytes, frameBytes) === frameBytes) sent++;
+    else if (sent === 0) throw sysError('write', 'a large frame');
   }
+  return sent;
 }

@@ -109,20 +109,17 @@ export class PingStream {
    * Returns all replies so far. Reads the log incrementally, because a stream can run for an hour.
    */
   #read(): readonly Answer[] {
-    const file = openSync(this.#ping.logPath, 'r');
-    try {
-      const bytes = Buffer.alloc(fstatSync(file).size - this.#offset);
-      this.#offset += readSync(file, bytes, 0, bytes.length, this.#offset);
-      const lines = (this.#rest + bytes.toString('latin1')).split('\n');
-      this.#rest = lines.pop() ?? '';
-      for (const line of lines) {
-        const [, at, seq, time] = ANSWER.exec(line) ?? [];
-        if (at === undefined) continue;
-        const roundTripMs = Number(time);
-        this.#answers.push({ atMs: Number(at) * 1000, seq: Number(seq), roundTripMs });
-      }
-    } finally {
-      closeSync(file);
+    using stack = new DisposableStack();
+    const file = stack.adopt(openSync(this.#ping.logPath, 'r'), closeSync);
+    const bytes = Buffer.alloc(fstatSync(file).size - this.#offset);
+    this.#offset += readSync(file, bytes, 0, bytes.length, this.#offset);
+    const lines = (this.#rest + bytes.toString('latin1')).split('\n');
+    this.#rest = lines.pop() ?? '';
+    for (const line of lines) {
+      const [, at, seq, time] = ANSWER.exec(line) ?? [];
+      if (at === undefined) continue;
+      const roundTripMs = Number(time);
+      this.#answers.push({ atMs: Number(at) * 1000, seq: Number(seq), roundTripMs });
     }
     return this.#answers;
   }

@@ -138,8 +138,7 @@ export class ProbeNetwork {
       ? ethernet(macs, EtherType.ipv6, ipv6(ips, Protocol[protocol], segment))
       : ethernet(macs, EtherType.ipv4, ipv4(ips, Protocol[protocol], segment));
     const key = `${netns} ${device}`;
-    const fd = this.#senders.get(key) ?? packetSocket(this.#lab, netns, device);
-    this.#senders.set(key, fd);
+    const fd = this.#senders.getOrInsertComputed(key, () => packetSocket(this.#lab, netns, device));
     writeSync(fd, frame);
   }
 }

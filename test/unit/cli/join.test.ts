@@ -1,6 +1,6 @@
 /** Tests `weave join-token` and `weave join`. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs';
+import { mkdtempDisposableSync, readFileSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
@@ -243,30 +243,24 @@ test('weave join rejects unexpected options sent by the remote router', async (t
 });
 
 test('refuses to save a password that contains a line break', () => {
-  const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
-  try {
-    const path = join(folder, 'password');
-    savePassword('one', path);
-    for (const password of ['two\n', 'two\nthree']) {
-      assert.throws(() => savePassword(password, path), /contains a line break/);
-    }
-    assert.equal(readFileSync(path, 'utf8'), 'one\n');
-  } finally {
-    rmSync(folder, { recursive: true });
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-join-'));
+  const folder = temporary.path;
+  const path = join(folder, 'password');
+  savePassword('one', path);
+  for (const password of ['two\n', 'two\nthree']) {
+    assert.throws(() => savePassword(password, path), /contains a line break/);
   }
+  assert.equal(readFileSync(path, 'utf8'), 'one\n');
 });
 
 test('saves the password file with mode 0600', () => {
-  const folder = mkdtempSync(join(tmpdir(), 'weave-join-'));
-  try {
-    const path = join(folder, 'etc/password');
-    for (const password of ['one', 'two']) {
-      savePassword(password, path);
-      assert.equal(readFileSync(path, 'utf8'), `${password}\n`);
-      assert.equal(statSync(path).mode & 0o777, 0o600);
-    }
-  } finally {
-    rmSync(folder, { recursive: true });
+  using temporary = mkdtempDisposableSync(join(tmpdir(), 'weave-join-'));
+  const folder = temporary.path;
+  const path = join(folder, 'etc/password');
+  for (const password of ['one', 'two']) {
+    savePassword(password, path);
+    assert.equal(readFileSync(path, 'utf8'), `${password}\n`);
+    assert.equal(statSync(path).mode & 0o777, 0o600);
   }
 });
 

@@ -275,10 +275,8 @@ test('weave attach shows why it is waiting when address allocation is slow', asy
   ipam.problems = [createFault('no-owners', 'addresses', '2 of 3 peers have to agree first')];
   control.ipam = ipam;
   await startRouter();
-  let grant = (): void => {};
-  control.attachments.hold = new Promise((resolve) => {
-    grant = resolve;
-  });
+  const { promise: hold, resolve: grant } = Promise.withResolvers<void>();
+  control.attachments.hold = hold;
   const attaching = weave(['attach', 'c1']);
   await waitFor('the progress message timer', 1000, () => host.later.length === 1);
   for (const work of host.later) work();

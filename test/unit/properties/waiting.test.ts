@@ -358,7 +358,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
         const setGroup = (index: number): void => {
           last = index;
         };
-        return { setGroup, deleteGroup: () => counter.write(last), close: () => {} };
+        return { setGroup, deleteGroup: () => counter.write(last), [Symbol.dispose]: () => {} };
       });
       const remove = () => remover.remove(counter.wanted);
       return counter.subject(remove, remove);

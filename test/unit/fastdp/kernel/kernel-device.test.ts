@@ -495,13 +495,9 @@ test('VXLAN checksum offload is disabled if the NIC driver is known to corrupt c
   connect(a, b);
   const avoid = (port: number, ...drivers: string[]): string | null =>
     withNetns(a.host.path, () => {
-      const netlink = new RouteNetlink();
-      try {
-        const device = { name: 'vethwe-vxlan', udpPort: port };
-        return disableFaultyChecksumOffload(netlink, device, silentLogger, drivers);
-      } finally {
-        netlink.close();
-      }
+      using netlink = new RouteNetlink();
+      const device = { name: 'vethwe-vxlan', udpPort: port };
+      return disableFaultyChecksumOffload(netlink, device, silentLogger, drivers);
     });
   const isOffloaded = (): boolean =>
     withNetns(a.host.path, () => hasTxChecksumOffload('vethwe-vxlan'));

@@ -401,7 +401,7 @@ test("in a trusted subnet, the kernel data path ignores heartbeats that do not c
   a.tables.noted.set(BigInt(connId), { ...noted, count: noted.count + 1, remoteIp: ipOf(C) });
   a.paths.handleTimeout(network.nowMs);
   assert.equal(routeTo(a)?.remoteIp, ipOf(B));
-  assert.ok([...a.tables.pairs.keys()].every((pair) => pair.startsWith(`${ipOf(B)} `)));
+  assert.ok(a.tables.pairs.keys().every((pair) => pair.startsWith(`${ipOf(B)} `)));
 });
 
 test('an encrypted connection removes any existing plaintext kernel data path to the same peer', () => {

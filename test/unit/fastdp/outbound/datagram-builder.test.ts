@@ -95,7 +95,7 @@ test('frames of any size arrive intact and in order for each combination of next
         assert.equal(reason, bytes <= limit ? DropReason.none : DropReason.exceedsDatagram);
         const lane = `${to} ${df}`;
         if (reason === DropReason.none) {
-          expected.set(lane, [...(expected.get(lane) ?? []), frame]);
+          expected.getOrInsert(lane, []).push(frame);
         }
         if (endOfBatch) sealer.sealAll();
       });
@@ -116,7 +116,7 @@ test('frames of any size arrive intact and in order for each combination of next
         forEachEncapsulatedFrame(bytes, link.headerBytes, bytes.length - link.overheadBytes, {
           handleRecord: (buffer, offset, count) => {
             const frame = buffer.slice(offset, offset + count);
-            arrived.set(lane, [...(arrived.get(lane) ?? []), frame]);
+            arrived.getOrInsert(lane, []).push(frame);
           },
         });
       }

@@ -660,10 +660,7 @@ test('an address stays allocated if it is reassigned while its release is in pro
     await rig.stop(`${address}/16`, digit);
   }
   const { freeIfOwnedBy } = rig.addresses.client;
-  let store = (): void => {};
-  const isStored = new Promise<void>((resolve) => {
-    store = resolve;
-  });
+  const { promise: isStored, resolve: store } = Promise.withResolvers<void>();
   rig.addresses.client.freeIfOwnedBy = async (ident, address) => {
     await freeIfOwnedBy(ident, address);
     await isStored;

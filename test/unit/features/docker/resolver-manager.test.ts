@@ -7,6 +7,7 @@ import { ResolverManager } from '../../../../features/docker/resolver/resolver-m
 import { parseCidr } from '../../../../lib/core/ip.ts';
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { dockerContext } from './config-rig.ts';
 
 test('a container that is never identified is reported until it leaves', async () => {
@@ -16,7 +17,7 @@ test('a container that is never identified is reported until it leaves', async (
   const leases = new DockerLeases([], clock, () => manager.handleLeasesChanged());
   const context = dockerContext({
     leases,
-    hostDeps: { netns: { open: () => ({ path: '/nonexistent', inode: 1, close: () => {} }) } },
+    hostDeps: { netns: { open: () => netnsHandle('/nonexistent', 1) } },
     names: { server: { createZone: () => ({}) } },
     networks: { get: () => null },
     env,

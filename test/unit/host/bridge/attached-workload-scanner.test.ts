@@ -12,6 +12,7 @@ import { RequestError, SysError } from '../../../../lib/core/errors.ts';
 import { targetNetnsExists } from '../../../../workloads/registry/workload-interface-manager.ts';
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { link } from '../linux/links.ts';
 
 const EMFILE = new SysError('open', 24, 'EMFILE');
@@ -36,14 +37,14 @@ function rig(open: (pid: string) => boolean) {
    */
   let isChecking = true;
   const netns = {
-    host: { path: null, inode: 1, close: () => {} },
+    host: netnsHandle(null, 1),
     list: (): DiscoveredNetns[] => {
       const target = isChecking ? '300' : '4000';
       isChecking = false;
       return [{ name: null, target, path: target, inode: 7 }];
     },
     open: (path: string) => {
-      if (open(path)) return { path, inode: 7, close: () => {} };
+      if (open(path)) return netnsHandle(path, 7);
       throw new RequestError('netns-not-found', 'it has ended');
     },
     idOf: () => 0,
@@ -90,13 +91,13 @@ test('listing many workloads queries each namespace once and yields to the event
   );
   let asked = 0;
   const netns = {
-    host: { path: null, inode: 1, close: () => {} },
+    host: netnsHandle(null, 1),
     list: (): DiscoveredNetns[] =>
       indexes.map((index) => {
         const name = `c${index}`;
         return { name, target: name, path: `${index}`, inode: 100 + index };
       }),
-    open: (path: string) => ({ path, inode: 100 + Number(path), close: () => {} }),
+    open: (path: string) => netnsHandle(path, 100 + Number(path)),
     idOf: ({ inode }: NetnsHandle) => {
       asked += 1;
       return inode - 99;

@@ -1,24 +1,23 @@
 /** Tests nftables rules that are written over netlink, without the `nft` binary. */
+
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 import { buildMulticastSourceFilter } from '../../../../host/firewall/multicast-source-filter.ts';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import { nftTool } from '../../../../host/linux/nft-tool.ts';
 import { parseCidr } from '../../../../lib/core/ip.ts';
 import { sendFrame } from '../../../../lib/sys/ethernet/packet-socket.ts';
 import { withNetns } from '../../../../lib/sys/netns.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { requireNetns, requireTool } from '../../../support/requirements.ts';
 import { EtherType, ethernet, igmpQuery, ipv4, Protocol } from '../../../support/traffic/frames.ts';
 import { waitFor } from '../../../support/wait.ts';
 import { addNetns, addVethPair } from '../../lib/sys/netns-lab.ts';
 
-const handleOf = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
-
 test("a workload's multicast filter accepts only traffic from the workload's own subnets", async (t) => {
   if (!requireNetns(t) || !requireTool(t, 'nft')) return;
   const { name, path } = addNetns(t, 'w');
-  const netns = handleOf(path);
+  const netns = netnsHandle(path);
   const listed = (): string =>
     execFileSync('ip', ['netns', 'exec', name, 'nft', 'list', 'ruleset'], { encoding: 'utf8' });
   const addresses = ['10.2.1.1/24', '10.2.1.2/24', '10.4.1.1/32', '10.6.1.1/20'].map(parseCidr);
@@ -55,7 +54,7 @@ test('a workload with a multicast filter still receives IGMP queries', async (t)
   const workload = addNetns(t, 'w');
   addVethPair(host, 'port', null, workload, 'ethwe', '10.2.1.1/24');
   nftTool.guardMulticast(
-    handleOf(workload.path),
+    netnsHandle(workload.path),
     buildMulticastSourceFilter('ethwe', [parseCidr('10.2.1.1/24')]),
   );
   const group = '239.1.2.3';

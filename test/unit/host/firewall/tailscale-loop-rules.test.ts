@@ -1,4 +1,5 @@
 /** Sends packets with Tailscale's mark through the host's rules, in the real kernel. */
+
 import assert from 'node:assert/strict';
 import { createSocket } from 'node:dgram';
 import { test } from 'node:test';
@@ -8,6 +9,7 @@ import { NO_ROUTED_LAN_SUBNETS } from '../../../../host/firewall/ruleset-input.t
 import { runInsideNetns } from '../../../../host/linux/netns-manager.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { openMarkedUdpSocket } from '../../../../lib/sys/socket-options.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { hostRulesetInput } from '../../../support/host-ruleset-input.ts';
 import { requireNetns, requireTool } from '../../../support/requirements.ts';
 import { runSync } from '../../../support/shell.ts';
@@ -30,7 +32,7 @@ test("Tailscale's tunnels stay out of the overlay only while a peer is on Tailsc
     runSync(['ip', 'netns', 'exec', netns.name, 'sh', '-c', 'echo "$0" | nft -f -', script]);
   };
   const passes = async (to: string, port = 41_641, mark = TAILSCALE): Promise<boolean> => {
-    const handle = { path: netns.path, inode: 0, close: () => {} };
+    const handle = netnsHandle(netns.path);
     const fd = runInsideNetns(handle, () => openMarkedUdpSocket(mark));
     await using socket = createSocket('udp4').bind({ fd });
     return await new Promise((resolve) => socket.send('x', port, to, (error) => resolve(!error)));

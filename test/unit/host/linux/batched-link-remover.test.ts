@@ -33,7 +33,7 @@ class FakeKernel {
     if (found.length === 0) throw sysError('netlink', '', Errno.ENODEV);
   }
 
-  close(): void {}
+  [Symbol.dispose](): void {}
 
   async finish(): Promise<void> {
     await new Promise(setImmediate);

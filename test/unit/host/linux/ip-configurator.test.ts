@@ -1,24 +1,23 @@
 /** Tests changing interfaces, addresses and routes against the real kernel. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import {
   describePolicyRouting,
   removePolicyRouting,
 } from '../../../../host/linux/policy-routing.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { requireNetns } from '../../../support/requirements.ts';
 import { addNetns, sysctl } from '../../lib/sys/netns-lab.ts';
-
-const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
 test("a workload's veth pair, addresses and routes can be created and removed", async (t) => {
   if (!requireNetns(t)) return;
   const host = addNetns(t, 'h');
   const pod = addNetns(t, 'p');
-  const outside = handle(host.path);
-  const inside = handle(pod.path);
+  const outside = netnsHandle(host.path);
+  const inside = netnsHandle(pod.path);
   const ip = createIpConfigurator(outside);
   ip.change(outside, [
     { addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 },
@@ -53,7 +52,7 @@ test("a workload's veth pair, addresses and routes can be created and removed", 
 test('a batch of link changes stops at the first failure and reports the interface and errno', (t) => {
   if (!requireNetns(t)) return;
   const { path } = addNetns(t, 'h');
-  const netns = handle(path);
+  const netns = netnsHandle(path);
   const ip = createIpConfigurator(netns);
   const br0 = { addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 };
   assert.throws(() => ip.change(netns, [br0, { setLink: 'gone', up: true }, { setLink: 'br0' }]), {
@@ -72,7 +71,7 @@ test('a batch of link changes stops at the first failure and reports the interfa
 
 test('adding too many ports to a bridge fails with an error that explains the 1,023-port limit', (t) => {
   if (!requireNetns(t)) return;
-  const netns = handle(addNetns(t, 'h').path);
+  const netns = netnsHandle(addNetns(t, 'h').path);
   const ip = createIpConfigurator(netns);
   ip.change(netns, [{ addBridge: 'br0', mac: '82:00:00:00:00:01', mtu: 1400 }]);
   const numbers = Array.from({ length: 512 }, (_, index) => index);
@@ -119,7 +118,7 @@ const OVERLAY_PLAN = {
 test('no route in the main table takes packets for the overlay off the bridge, except to a LAN', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
-  const host = handle(netns.path);
+  const host = netnsHandle(netns.path);
   const ip = createIpConfigurator(host);
   const run = (command: string): string => netns.ip(...command.split(' '));
   sysctl(netns.name, 'net.ipv4.ip_forward', '1');
@@ -165,7 +164,7 @@ test('no route in the main table takes packets for the overlay off the bridge, e
 test('policy routing keeps router-to-router traffic on the underlay without changing unrelated rules', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
-  const host = handle(netns.path);
+  const host = netnsHandle(netns.path);
   const ip = createIpConfigurator(host);
   // Users add such a rule when a VPN's rules would otherwise capture the overlay subnet.
   netns.ip('rule', 'add', 'to', '10.2.0.0/16', 'lookup', 'main', 'priority', '100');
@@ -212,7 +211,7 @@ test('policy routing keeps router-to-router traffic on the underlay without chan
 test('replaces the underlay rule for one peer with a rule for its port, and removes everything', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
-  const host = handle(netns.path);
+  const host = netnsHandle(netns.path);
   const ip = createIpConfigurator(host);
   const before = netns.ip('rule') + netns.ip('route', 'show', 'table', 'all', 'proto', 'boot');
   const plan = {
@@ -277,7 +276,7 @@ for (const [name, commands] of Object.entries(ROUTES_OVER)) {
   test(`mesh traffic stays on the underlay when the default route uses the overlay: ${name}`, (t) => {
     if (!requireNetns(t)) return;
     const netns = hostWithOverlay(t);
-    const host = handle(netns.path);
+    const host = netnsHandle(netns.path);
     const ip = createIpConfigurator(host);
     ip.syncUnderlayRoutes(host, UNDERLAY_PLAN);
     for (const command of commands) {
@@ -294,7 +293,7 @@ for (const [name, commands] of Object.entries(ROUTES_OVER)) {
 test('mesh traffic reaches the previous subnet through the gateway after the host has moved', (t) => {
   if (!requireNetns(t)) return;
   const netns = hostWithOverlay(t);
-  const host = handle(netns.path);
+  const host = netnsHandle(netns.path);
   const ip = createIpConfigurator(host);
   for (const command of [
     'route add 172.20.0.0/24 via 10.2.0.2',

@@ -1,4 +1,5 @@
 /** Tests reading interfaces and routes from the real kernel. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
@@ -7,12 +8,10 @@ import {
   setFixedBridgeMtu,
 } from '../../../../host/linux/ip-configurator.ts';
 import type { LinkState } from '../../../../host/linux/link-state.ts';
-import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { requireNetns } from '../../../support/requirements.ts';
 import { addNetns } from '../../lib/sys/netns-lab.ts';
-
-const handle = (path: string): NetnsHandle => ({ path, inode: 0, close: () => {} });
 
 function find(links: readonly LinkState[], name: string): LinkState {
   const link = links.find((candidate) => candidate.name === name);
@@ -56,7 +55,7 @@ test('readLinks returns the attributes of a bridge, its ports and their veth pee
     host.ip('addr', 'add', address, 'dev', 'br0');
   host.ip('addr', 'add', '10.1.2.1/24', 'scope', 'link', 'dev', 'br0');
 
-  const links = readLinks(handle(host.path));
+  const links = readLinks(netnsHandle(host.path));
   const bridge = find(links, 'br0');
   assert.deepEqual(
     { ...bridge, index: 0, mac: bridge.mac.length },
@@ -84,7 +83,7 @@ test('readLinks returns the attributes of a bridge, its ports and their veth pee
       addresses: [parseCidr('10.1.1.1/24'), parseCidr('10.1.1.2/24')],
     },
   );
-  const inside = find(readLinks(handle(pod.path)), 'inside');
+  const inside = find(readLinks(netnsHandle(pod.path)), 'inside');
   const port = find(links, 'port');
   assert.deepEqual(
     [port.kind, port.master, port.mtu, port.up, port.alias, port.hairpin, port.peerIndex],
@@ -111,7 +110,7 @@ test('readRoutes returns the routes in the main table with their interfaces and 
   host.ip('route', 'add', '10.5.0.0/16', ...hops);
   host.ip('route', 'add', '10.6.0.0/16', 'dev', 'eth0', 'table', '77');
   assert.deepEqual(
-    readRoutes(handle(host.path)),
+    readRoutes(netnsHandle(host.path)),
     (
       [
         ['0.0.0.0/0', 'eth0', '10.1.1.9'],
@@ -133,7 +132,7 @@ test('readRoutes returns the routes in the main table with their interfaces and 
 test('a bridge with an explicitly set MTU does not inherit a smaller MTU from its ports', (t) => {
   if (!requireNetns(t)) return;
   const host = addNetns(t, 'h');
-  const there = handle(host.path);
+  const there = netnsHandle(host.path);
   const mtuOf = (name: string): number => find(readLinks(there), name).mtu;
   for (const name of ['br0', 'br1']) {
     host.ip('link', 'add', name, 'type', 'bridge');

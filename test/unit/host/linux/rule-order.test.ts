@@ -1,4 +1,5 @@
 /** Tests the routing rules beside those of Tailscale and wg-quick, against the real kernel. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts';
@@ -11,6 +12,7 @@ import {
 } from '../../../../host/linux/policy-routing.ts';
 import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Netlink } from '../../../../lib/sys/netlink/netlink.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { requireNetns } from '../../../support/requirements.ts';
 import {
   listTailscaleCommands,
@@ -24,7 +26,7 @@ const ADDRESSES = ['10.32.0.1/12', 'fd00:2::1/64'].map(parseCidr);
 
 function createHost(t: TestContext) {
   const netns = addNetns(t, 'h');
-  const handle: NetnsHandle = { path: netns.path, inode: 0, close: () => {} };
+  const handle: NetnsHandle = netnsHandle(netns.path);
   const run = (...commands: string[]): string =>
     commands.map((command) => netns.ip(...command.split(' '))).join('');
   addVethPair(netns, 'eth0', '198.51.100.1/24', addNetns(t, 'lan'), 'eth0', null);

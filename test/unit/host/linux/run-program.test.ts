@@ -1,10 +1,12 @@
 /** Tests running external commands, including ones that are missing. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
 import { runProgram } from '../../../../host/linux/run-program.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 
-const here: NetnsHandle = { path: null, inode: 0, close: () => {} };
+const here: NetnsHandle = netnsHandle(null);
 const of = (program: string, args: string[], input = '') =>
   runProgram({ program, args, netns: here, input, debianPackage: 'some-package' });
 

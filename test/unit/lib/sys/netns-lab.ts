@@ -17,8 +17,7 @@ export interface TestNetns {
 
 /** Creates a network namespace with its loopback interface up. */
 export function addNetns(t: TestContext, role: string): TestNetns {
-  const lab = labs.get(t) ?? Lab.forTest(t);
-  labs.set(t, lab);
+  const lab = labs.getOrInsertComputed(t, () => Lab.forTest(t));
   const name = lab.addNetns(role);
   return {
     name,

@@ -2,6 +2,7 @@
  * Tests identifying a workload's veth pair, and that concurrent attaches yield to the event loop and
  * share their nftables transaction.
  */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { NftTableManager } from '../../../../host/firewall/nft-table-manager.ts';
@@ -19,10 +20,11 @@ import {
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
 import { hostNetworkContext } from '../../../support/fakes/host-store.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { withFakeNftables } from '../../../support/fakes/nftables.ts';
 import { link } from '../../host/linux/links.ts';
 
-const handle = (inode: number): NetnsHandle => ({ path: null, inode, close: () => {} });
+const handle = (inode: number): NetnsHandle => netnsHandle(null, inode);
 const HOST = handle(1);
 const WORKLOAD = handle(4026532177);
 

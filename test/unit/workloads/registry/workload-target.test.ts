@@ -1,4 +1,5 @@
 /** Tests how an attach target is resolved, and that namespace handles are closed after errors. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NetnsHandle, NetnsManager } from '../../../../host/linux/netns-manager.ts';
@@ -7,20 +8,22 @@ import {
   openTargetNetns,
   type WorkloadTargetDeps,
 } from '../../../../workloads/registry/workload-interface-manager.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 
 const HOST_INODE = 1;
 const CONTAINER = 'ab'.repeat(32);
 
 function deps(open: string[]): WorkloadTargetDeps {
   const netns: NetnsManager = {
-    host: { path: null, inode: HOST_INODE, close: () => {} },
+    host: netnsHandle(null, HOST_INODE),
     open: (path): NetnsHandle => {
       open.push(path);
       const close = (): void => {
         open.splice(open.indexOf(path), 1);
       };
       const inode = { '/proc/1/ns/net': HOST_INODE, '/run/netns/c1': 8, '/proc/45/ns/net': 8 };
-      return { path, inode: (inode as Record<string, number>)[path] ?? 7, close };
+      const handle = netnsHandle(path, (inode as Record<string, number>)[path] ?? 7);
+      return { ...handle, close, [Symbol.dispose]: close };
     },
     findNamed: (name) => (['c1', '42'].includes(name) ? `/run/netns/${name}` : null),
     findProcess: (pid) => ([1, 42, 43, 44, 45].includes(pid) ? `/proc/${pid}/ns/net` : null),
