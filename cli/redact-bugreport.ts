@@ -77,7 +77,7 @@ export const redactMessage = (text: string): string =>
 /** Redacts the config file and strips its comments. */
 export function redactConfigFile(text: string): string {
   let isKnown = false;
-  const lines = text.split('\n').flatMap((line) => {
+  const lines = text.split(/\r\n?|\n/).flatMap((line) => {
     const [, name, value = ''] = /^["']?([\w-]+)["']?\s*[:=]\s*(.*)$/.exec(line) ?? [];
     const shown = (value || line)
       .replace(/(^|\s)#.*/, '')

@@ -15,14 +15,15 @@ export function checkPathsAccessibleToService(options: readonly string[]): void 
 
 /**
  * Matches the trailing comment that marks a config file line as written by `weave launch`. The
- * comment is added in router/options/option-sources.ts.
+ * comment is added in router/options/save-settings.ts.
  */
-const MARK = /# set by weave launch$/;
+const MARK = /# set by weave launch\s*$/;
 
 /**
  * Removes the lines that `weave launch` wrote to the config file. Returns null if nothing remains.
  */
 export function stripLaunchSettings(configText: string): string | null {
-  const left = configText.split('\n').filter((line) => !MARK.test(line));
-  return left.every((line) => line.trim() === '') ? null : left.join('\n');
+  // Each line keeps its line end, which may be LF, CRLF or CR.
+  const left = configText.split(/(?<=\n|\r(?!\n))/).filter((line) => !MARK.test(line));
+  return left.every((line) => line.trim() === '') ? null : left.join('');
 }

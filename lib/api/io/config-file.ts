@@ -11,8 +11,10 @@ export const loadYaml = () => createRequire(import.meta.url)('yaml') as typeof i
  * Parses the file, and lists any syntax errors in the result. Numbers stay text, because converting
  * them back would turn a name such as 007 into 7.
  */
-export function parseConfigDocument(text: string): Document {
+export function parseConfigDocument(fileText: string): Document {
   const yaml = loadYaml();
+  // A lone CR is a line break too (YAML 1.2.2, 5.4), but the library reads it as part of the line.
+  const text = fileText.replace(/\r\n?/g, '\n');
   // The library's check for repeated keys takes quadratic time; see `parseConfigFileSettings`.
   const options = { schema: 'failsafe', customTags: ['bool', 'null'], uniqueKeys: false };
   const isTooDeep = isNestedTooDeeply(text);
