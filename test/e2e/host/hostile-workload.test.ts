@@ -53,7 +53,7 @@ import {
 import {
   collectMarks,
   ETH_P_ALL,
-  listRewrittenMarks,
+  listCorrectedMarks,
   packetSocket,
   readMarks,
   SETTLE_MS,
@@ -495,10 +495,12 @@ e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (la
     for (const feature of ['tx-udp_tnl-segmentation', 'tx-udp_tnl-csum-segmentation'])
       disableOffload(uplink, feature);
     await waitForOffloadGuard();
-    // offload-guard.test.ts sends these unchanged, within one namespace.
-    const sample = listOffloadRequests(pod, near).map(({ bytes }) => bytes);
-    const rewritten = await listRewrittenMarks(lab, sample);
-    t.diagnostic(`the kernel rewrites ${rewritten.length} of ${sample.length} requests`);
+    // The host rightly delivers a request that the kernel has made harmless. A VM's request crosses
+    // no veth, so offload-guard.test.ts checks that the guard drops these in their original form.
+    const sample = listOffloadRequests(pod, near);
+    assert.equal(sample.filter(({ correction }) => correction !== null).length, 192);
+    const corrected = await listCorrectedMarks(lab, sample);
+    t.diagnostic(`the kernel corrects ${corrected.length} of ${sample.length} requests`);
     const violations: string[] = [];
     for (const receiver of [near, far]) {
       const capture = packetSocket(lab, receiver.netns, receiver.device, ETH_P_ALL);
@@ -513,7 +515,7 @@ e2eOnBothPaths('every frame from a workload is filtered', ['ethtool'], async (la
         const harmless = requests.filter(({ isHarmless }) => isHarmless).map(({ mark }) => mark);
         const marks = await collectMarks(capture, harmless);
         for (const { label, mark, isHarmless } of requests) {
-          if (!isHarmless && marks.includes(mark) && !rewritten.includes(mark))
+          if (!isHarmless && marks.includes(mark) && !corrected.includes(mark))
             violations.push(`${attacker.label} to ${receiver.label}: ${label}`);
         }
       }

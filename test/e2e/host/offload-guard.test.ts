@@ -55,7 +55,12 @@ test('the guard drops every hostile offload request, and no harmless one', async
   };
 
   const unguarded = await listLeaks();
-  assert.notDeepEqual(unguarded, []);
+  // hostile-workload.test.ts cannot send these to the guard on a kernel that corrects them.
+  const correctable = REQUESTS.filter(({ correction }) => correction !== null);
+  assert.deepEqual(
+    correctable.map(({ label }) => label).filter((label) => !unguarded.includes(label)),
+    [],
+  );
   t.diagnostic(`without the guard, ${unguarded.length} hostile frames pass`);
   const host = netnsHandle(`/run/netns/${netns}`);
   new BpfOffloadGuard(host, testEnv()).attach(PORT);

@@ -26,6 +26,20 @@ export interface OffloadRequest {
   readonly mark: number;
   /** Whether the request leaves every filtered field alone, so that the frame must be delivered. */
   readonly isHarmless: boolean;
+  /**
+   * The harmless request into which a kernel may turn this hostile one when the frame changes
+   * namespace, before any filter of the host sees it. It has the form of `describeChecksum`.
+   */
+  readonly correction: string | null;
+}
+
+const NO_CHECKSUM = 'no checksum';
+
+/** Describes the checksum that a frame's virtio header asks for. */
+export function describeChecksum(frame: Buffer): string {
+  if ((frame.readUInt8(0) & 1) === 0) return NO_CHECKSUM;
+  // A receiver strips a VLAN tag, so count the checksum's start from the end of the frame.
+  return `checksum at -${frame.length - frame.readUInt16LE(6)}+${frame.readUInt16LE(8)}`;
 }
 
 /** The start of a checksum, and the offset from there to its field. */
@@ -39,6 +53,10 @@ interface Packet {
   /** Positions count from the end of the Ethernet header. */
   readonly harmless?: readonly Position[];
   readonly hostile: readonly Position[];
+  /** The hostile positions that a kernel may replace with the first harmless one. */
+  readonly moved?: readonly Position[];
+  /** The hostile positions whose request a kernel may remove from the frame. */
+  readonly cancelled?: readonly Position[];
 }
 
 const PORTS = [SOURCE_PORT, 9] as const;
@@ -66,15 +84,31 @@ function listIpPackets(
   const type = isIpv6 ? EtherType.ipv6 : EtherType.ipv4;
   const at = wrap(0, Buffer.alloc(0)).length;
   const payload = Buffer.concat([Buffer.alloc(80, 0x50), PLACEHOLDER]);
+  const sourceAddress: Position = [0, 14];
+  const headerEnd: Position[] = [
+    [at - 4, 2],
+    [at - 4, 6],
+  ];
+  const port: Position[] = [
+    [at, 2],
+    [at + 2, 0],
+  ];
   const packet = (
     name: string,
     bytes: Buffer,
     harmless: Position[],
     ...more: Position[]
   ): Packet => {
-    // Aim at the source address, the end of the IP header, and the destination port.
-    const hostile: Position[] = [[0, 14], [at - 4, 2], [at - 4, 6], [at, 2], [at + 2, 0], ...more];
-    return { name: `${name} in ${family}`, type, bytes, harmless, hostile };
+    const hostile = [sourceAddress, ...headerEnd, ...port, ...more];
+    // Some builds of Linux 7.3 correct 192 of the hostile requests on a veth. They move 108 to the
+    // checksum field of TCP, UDP or SCTP. They cancel 72 that start in IP options, and 12 that start
+    // at ICMP's checksum.
+    const moved = ['TCP', 'UDP', 'SCTP'].includes(name) ? [...port, ...more] : [];
+    const cancelled = [
+      ...(family.endsWith('options') ? headerEnd : []),
+      ...(name === 'ICMP' ? port.slice(1) : []),
+    ];
+    return { name: `${name} in ${family}`, type, bytes, harmless, hostile, moved, cancelled };
   };
   const large = wrap(Protocol.tcp, tcp(ips, PORTS, Buffer.concat([payload, Buffer.alloc(1000)])));
   const gso = { type, gsoType: isIpv6 ? GSO_TCPV6 : GSO_TCPV4 };
@@ -177,7 +211,8 @@ export function listOffloadRequests(from: Station, to: Station): OffloadRequest[
     },
   ];
   const requests: OffloadRequest[] = [];
-  for (const { name, type, bytes, gsoType, harmless = [], hostile } of packets) {
+  for (const packet of packets) {
+    const { name, type, bytes, gsoType, harmless = [], hostile, moved, cancelled } = packet;
     for (const tags of [[], [5], [5, 6, 7]]) {
       // Linux loses such a GSO frame from a packet socket on an IFB device, whatever we filter.
       const isDeliverable = gsoType === undefined || tags.length < 2;
@@ -185,12 +220,17 @@ export function listOffloadRequests(from: Station, to: Station): OffloadRequest[
         const mark = requests.length;
         const frame = ethernet(macs, type, bytes, tags);
         marked(mark).copy(frame, frame.indexOf(PLACEHOLDER));
-        const start = frame.length - bytes.length + position[0];
+        const requestAt = ([start, field]: Position): Buffer =>
+          withVirtioHeader(frame, [frame.length - bytes.length + start, field], gsoType);
+        let correction = cancelled?.includes(position) ? NO_CHECKSUM : null;
+        if (moved?.includes(position))
+          correction = describeChecksum(requestAt(harmless[0] as Position));
         requests.push({
           label: `${name}, ${tags.length} tags, checksum at ${position.join('+')}`,
-          bytes: withVirtioHeader(frame, [start, position[1]], gsoType),
+          bytes: requestAt(position),
           mark,
           isHarmless: harmless.includes(position),
+          correction,
         });
       }
     }

@@ -8,6 +8,7 @@ import { setIntSocketOption, setSocketBufferSizes } from '../../../lib/sys/socke
 import type { Lab } from '../lab/lab.ts';
 import { holdFor, waitFor } from '../wait.ts';
 import { markOf } from './frames.ts';
+import { describeChecksum, type OffloadRequest } from './offload-requests.ts';
 
 export const ETH_P_ALL = 3;
 const SOL_PACKET = 263;
@@ -77,10 +78,14 @@ export async function collectMarks(
 }
 
 /**
- * Returns the marks of the requests that the kernel rewrites on a bare veth between namespaces.
- * Some builds of Linux 7.3 move the checksum to its proper place there, before a host sees it.
+ * Returns the marks of the hostile requests that the kernel turns into their `correction` on a bare
+ * veth between namespaces. A request that it changes in any other way is not listed.
  */
-export async function listRewrittenMarks(lab: Lab, frames: readonly Buffer[]): Promise<number[]> {
+export async function listCorrectedMarks(
+  lab: Lab,
+  requests: readonly OffloadRequest[],
+): Promise<number[]> {
+  const frames = requests.map(({ bytes }) => bytes);
   const [from, to] = ['bare-from', 'bare-to'].map((name) => ({
     netns: lab.addNetns(name),
     device: 'eth0',
@@ -95,11 +100,8 @@ export async function listRewrittenMarks(lab: Lab, frames: readonly Buffer[]): P
     const waiting = readWaiting(fd).filter((frame) => markOf(frame) !== null);
     return waiting.length > 0 && waiting;
   });
-  // The receiver strips a VLAN tag, so count the checksum's start from the end of the frame.
-  const requestOf = (frame: Buffer): string =>
-    `${frame.readUInt8(0) & 1} ${frame.length - frame.readUInt16LE(6)} ${frame.readUInt16LE(8)}`;
-  const sent = new Map(frames.map((frame) => [markOf(frame), requestOf(frame)]));
-  return received
-    .filter((frame) => requestOf(frame) !== sent.get(markOf(frame)))
-    .map((frame) => markOf(frame) as number);
+  const seen = new Map(received.map((frame) => [markOf(frame), describeChecksum(frame)]));
+  return requests
+    .filter(({ mark, correction }) => seen.get(mark) === correction)
+    .map(({ mark }) => mark);
 }
