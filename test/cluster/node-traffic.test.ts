@@ -1,12 +1,12 @@
 /**
  * Upgrades a dual-stack cluster from the previous release, and checks that nothing a pod sends to
- * another node is readable on the underlay afterwards. kube-proxy knows the pod range.
+ * another node is readable on the underlay: during the upgrade, afterwards, and while a node's
+ * routes await their repair. kube-proxy knows the pod range.
  *
  *   br0 ┬─ node-1 (iptables, control plane): the pods a and host1
  *       ├─ node-2 (nftables): b and host2
  *       └─ node-3 (iptables, FORWARD drops by default): c and host3
  *
- * @suite explore
  * @tools busybox iptables kubernetes openssl tcpdump
  */
 import assert from 'node:assert/strict';
@@ -29,6 +29,7 @@ import {
 import { Lab } from '../support/lab/lab.ts';
 import { requirePreviousRelease } from '../support/lab/previous-release.ts';
 import { requireTun } from '../support/requirements.ts';
+import { SAFETY_VIOLATION } from '../support/safety.ts';
 import { captureReadable, MARKER } from '../support/underlay-capture.ts';
 import { projectRoot } from '../support/vectors.ts';
 import { waitFor } from '../support/wait.ts';
@@ -119,8 +120,11 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
       cluster,
       [...PODS, 'host1', 'host2', 'host3'].map((name) => MARKER + name),
     );
-    const check = async ([from, to, port, by, client]: Row): Promise<string[]> => {
-      const answer = await queryWebServer(inPod(cluster, MARKER + from), to, port);
+    const check = async (
+      [from, to, port, by, client]: Row,
+      seconds?: number,
+    ): Promise<string[]> => {
+      const answer = await queryWebServer(inPod(cluster, MARKER + from), to, port, seconds);
       const isRight =
         answer.by.slice(MARKER.length) === by && answer.client === (client ?? answer.client);
       return isRight ? [] : [`${from} to ${to} port ${port}: ${JSON.stringify(answer)}`];
@@ -144,12 +148,12 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
       );
     const rows = [0, 1].flatMap((family) => listRows(nodes, family));
     const sample = listRows(nodes, 0).slice(0, 4);
+    const inA = inPod(cluster, `${MARKER}a`);
 
-    await t.test('an open connection survives the upgrade', async () => {
+    await t.test('the upgrade keeps an open connection, and reveals no new one', async () => {
       await expectRows(sample);
       second.start(['busybox', 'nc', '-ll', '-p', `${ECHO_PORT}`, '-e', 'cat'], 'echo');
       const client = `for i in $(seq 900); do echo $i; sleep 1; done | nc ${second.address} ${ECHO_PORT} > /tmp/echoed`;
-      const inA = inPod(cluster, `${MARKER}a`);
       await inA(['sh', '-c', `(sleep 1; ${client}) > /dev/null 2>&1 &`]);
       const echoed = async (): Promise<number> =>
         Number((await inA(['tail', '-1', '/tmp/echoed'])).stdout);
@@ -159,21 +163,24 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
         const argv = ['ctr', '-n', 'k8s.io', 'images', 'import', '--local', image];
         assert.equal((await node.exec(argv, { timeoutMs: LIMIT_MS })).code, 0);
       }
-      await cluster.apply(manifestText('base/weave-net.yaml'));
-      // Both images have the same name until the version changes.
-      await cluster.kubectlOk('-n', 'kube-system', 'rollout', 'restart', 'ds/weave-net');
-      let isDone = false;
-      const rollout = cluster.waitRollout('weave-net', ROLLOUT_LIMIT_MS).finally(() => {
-        isDone = true;
+      const seen = await readable(async () => {
+        await cluster.apply(manifestText('base/weave-net.yaml'));
+        // Both images have the same name until the version changes.
+        await cluster.kubectlOk('-n', 'kube-system', 'rollout', 'restart', 'ds/weave-net');
+        let isDone = false;
+        const rollout = cluster.waitRollout('weave-net', ROLLOUT_LIMIT_MS).finally(() => {
+          isDone = true;
+        });
+        while (!isDone) await expectRows(sample);
+        await rollout;
       });
-      while (!isDone) await expectRows(sample);
-      await rollout;
+      assert.deepEqual(seen, [], SAFETY_VIOLATION);
       const before = await echoed();
       await waitFor('a further echo', LIMIT_MS, async () => (await echoed()) > before);
     });
 
     await t.test('no kind of destination is readable, and each sees the same source', async () => {
-      assert.deepEqual(await readable(() => expectRows(rows)), []);
+      assert.deepEqual(await readable(() => expectRows(rows)), [], SAFETY_VIOLATION);
       t.diagnostic(`${rows.length} connections`);
     });
 
@@ -208,9 +215,38 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
       await cluster.kubectlOk('delete', 'networkpolicy', 'b');
     });
 
-    await t.test('a deleted veth and rule are restored, and no node has a problem', async () => {
-      await first.exec(['sh', '-c', 'ip link del vethwe-node-tx; ip rule del table 22362']);
-      assert.deepEqual(await readable(() => expectRows(sample)), []);
+    await t.test('connections wait for the repair of a deleted veth and rule', async () => {
+      const onFirst = async (script: string): Promise<void> => {
+        const { code, stderr } = await first.exec(['sh', '-ec', script]);
+        assert.equal(code, 0, `${script}: ${stderr}`);
+      };
+      const countSyns = async (): Promise<number> =>
+        (await inA(['busybox', 'netstat', '-tn'])).stdout.match(/SYN_SENT/g)?.length ?? 0;
+      const pids = (await first.exec(['pgrep', '-d', ' ', '-x', 'weaver'])).stdout.trim();
+      let wrong: string[][] = [];
+      const seen = await readable(async () => {
+        // A running router would repair the damage before the first connection starts.
+        await onFirst(`kill -STOP ${pids}; ip link del vethwe-node-tx; ip rule del table 22362`);
+        let hasEnded = false;
+        const results = Promise.all(sample.map((row) => check(row, LIMIT_MS / 1000))).finally(
+          () => {
+            hasEnded = true;
+          },
+        );
+        try {
+          const haveStarted = async () => hasEnded || (await countSyns()) >= sample.length;
+          await waitFor('the SYNs', LIMIT_MS, haveStarted);
+        } finally {
+          // The container's watchdog may have replaced the router on a slow machine.
+          await first.exec(['sh', '-c', `kill -CONT ${pids}`]);
+        }
+        wrong = await results;
+      });
+      assert.deepEqual(seen, [], SAFETY_VIOLATION);
+      assert.deepEqual(wrong.flat(), []);
+    });
+
+    await t.test('no node has a problem', async () => {
       for (const node of nodes) {
         await waitFor(`a healthy ${node.name}`, LIMIT_MS, async () => {
           const { stdout } = await node.exec([join(projectRoot, 'weave'), 'report']);
