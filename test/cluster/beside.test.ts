@@ -6,7 +6,6 @@
  *                     node-1 ── br0 ── node-2, node-3
  *                                        net1: 198.18.0.0/16, Weave Net
  *
- * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

@@ -2,7 +2,6 @@
  * Types the commands of "Install" and "Move from Flannel" in docs/kubernetes.md, and checks
  * the pod range that results. Only Docker, SSH and `reboot` are replaced, and Flannel is imitated.
  *
- * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';

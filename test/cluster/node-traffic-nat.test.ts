@@ -7,7 +7,6 @@
  *       ├─ NAT ─── node-3 192.168.1.3
  *       └─ NAT ─── node-4 192.168.1.3                joins last
  *
- * @suite explore
  * @tools busybox iptables kubernetes openssl tcpdump
  */
 import assert from 'node:assert/strict';

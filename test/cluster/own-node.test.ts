@@ -2,7 +2,6 @@
  * Tests that an egress policy covers a pod's own node, which runs the control plane, and that
  * `weave npc explain` agrees. The rule for the API server is from docs/kubernetes-policies.md.
  *
- * @suite explore
  * @tools busybox iptables kubernetes openssl
  */
 import assert from 'node:assert/strict';
