@@ -86,6 +86,7 @@ async function agreesWithOthers(sandbox: Sandbox, model: Model, host: Host, isOk
   const others = reachableFrom(model, host, true).filter((other) => other !== host);
   if (isOk) {
     const isHealthy = (other: Host) => expectHealth(model, other, 'status').problems.length === 0;
+    // The model cannot say whose problems the verdict covers while it is unsure who can answer.
     return hasUncertainReach(model, host) || others.every(isHealthy);
   }
   const reports = await Promise.all(others.map((other) => queryProblems(sandbox, other, 'status')));

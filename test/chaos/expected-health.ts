@@ -165,6 +165,7 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
     ],
     ['operatorFirewall', host.blocksInternet, ['firewall-restricts']],
     ['diskFull', host.isDiskFull, ['allocation-unsaved', 'operation-failed']],
+    // `listProblems` has the hosts that must report a missing grant. Others may have seen it too.
     [
       'grantMissing',
       all.some((other) => listMissingGrants(model, other).length > 0),

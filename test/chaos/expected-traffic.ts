@@ -112,6 +112,7 @@ function findSender(model: Model, from: OverlayEndpoint | Printer, to: Host): Ho
 function expectGate(model: Model, from: OverlayEndpoint | Printer, to: Host): Expectation {
   const sender = findSender(model, from, to);
   if (isTrusted(sender) || !countsAsAdmin(to) || to.role === 'removed') return OPEN;
+  // The kernel path has trusted subnets, whose frames bypass the data plane and so its checks.
   return model.environment.usesKernelPath
     ? unspecified('trustedSubnets')
     : blocked('the admin is closed to workers');

@@ -205,6 +205,7 @@ class ScenarioRun {
       if (/^status-/.test(kind) && /^.*publication-/.test(detail)) {
         return recoveryLimitMs(['publicationTest', ...timers]);
       }
+      // Another VPN recovers from a changed path only with its next handshake.
       if (kind.startsWith('neighbour-broken')) return recoveryLimitMs(['vpnHandshake', ...timers]);
       const isLate = mayAwaitIdleLink && kind === 'wrong-name' && !timers.includes('idleLink');
       return recoveryLimitMs(isLate ? ['idleLink', ...timers] : timers);

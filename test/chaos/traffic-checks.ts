@@ -282,6 +282,7 @@ export async function stopBeacons(
   const exitAddresses = models
     .flatMap(({ hosts }) => hosts)
     .filter(({ offersExit }) => offersExit)
+    // An exit node that has a VPN of its own sends from that VPN's provider.
     .flatMap((exit) => [publicAddress(exit), egressAddress(exit)]);
   const received = await Promise.all(sandbox.agents.map((agent) => agent.call('takeBeacons')));
   return received

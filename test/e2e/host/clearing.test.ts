@@ -69,6 +69,7 @@ e2e('the problems of a host clear, whichever call has failed', [], async (lab, t
     ],
     rules: [
       causingProblem(weave(host, 'allow db mistyped')),
+      // The target stays closed after its last rule, so the warning lasts until the next step.
       causingProblem(weave(host, 'allow --remove db mistyped')),
       weave(host, 'allow --remove nobody mistyped'),
     ],

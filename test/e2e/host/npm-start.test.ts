@@ -75,7 +75,11 @@ e2e(
     assert.match(`${first}`, /^To make your machine at home the admin, /m);
     assert.match(`${joined}`, /^This host is now the only admin/m);
     assert.doesNotMatch(`${again}${joined}`, /echo weave-/);
-    assert.match(`${again}`, /already running/);
+    // Only the founding command prints a token, so a second start has the summary without it.
+    assert.match(
+      `${again}`,
+      /already running.*This host is 10\..*'weave join-token.*^Dashboard: .*^Stop: /ms,
+    );
     assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
     assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);
     assert.match(`${purged}`, /^Removed the router/m);

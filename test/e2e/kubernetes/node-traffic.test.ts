@@ -213,6 +213,7 @@ e2e(
     /** Returns the server's name and the client's address, or an empty string without an answer. */
     const ask = async (netns: string, address: string, port = WEB_PORT): Promise<string> => {
       const from = (argv: readonly string[]) => lab.exec(netns, argv);
+      // A connection that starts before a repair must last until its SYN is sent again.
       const { by, client } = await queryWebServer(from, address, port, LIMIT_MS / 1000);
       return by === '' ? '' : `${by.slice(MARKER.length)} ${client}`;
     };

@@ -51,6 +51,7 @@ function start() {
       isDetached: () => false,
     });
     const evaluator = names.createEvaluator(rules, 'enforce');
+    // A removed host's address stays closed, which also makes it a target, but not this rule's.
     return evaluator.targetsOf({ addresses: [ADDRESS], labels: [] }).includes('db');
   };
   return { world, admin, publisher, observer, rotate, isTarget };

@@ -71,11 +71,14 @@ test("the previous router's tables stay until the planner is ready", async (t) =
 });
 
 test('a rejected plan fails its request, is reported, and is retried unasked', async (t) => {
-  const { env, kernel, input, plan, isWritten } = setUp(t);
+  let applied = 0;
+  const { env, kernel, input, plan, isWritten } = setUp(t, { onApplied: () => applied++ });
   await plan.commit();
   [kernel.error, input.port] = ['no memory', 2];
   plan.update();
   await assert.rejects(plan.commit(), /no memory/);
+  // The access rules free a guarded address in this callback, which the old rules still trust.
+  assert.equal(applied, 1);
   const messages = () => env.health.list().map(({ message }) => message);
   assert.match(messages().join(), /failed to install the quiet ports: .*no memory/);
   kernel.error = '';

@@ -130,6 +130,7 @@ test('only the grants of current members count towards the limit, which also app
   const joinWithOtherToken = () =>
     members.admit(identityOf(5), { ...FLEET, tokenId: '22'.repeat(8) });
   assert.throws(joinWithOtherToken, { code: 'membership-full' });
+  // A part of the limit is reserved for rules, so that grants cannot prevent one.
   addRule(members, 'web [db]');
   members.removeWorkers([nameOf(2)]);
   joinWithOtherToken();
