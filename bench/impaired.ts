@@ -80,7 +80,7 @@ export async function benchmarkImpairedLinks(
   const stolenShare = trackStealTime();
   const megabits: Record<string, number> = {};
   const failures: string[] = [];
-  const network = new BenchNetwork(options, keepDirectory);
+  using network = new BenchNetwork(options, keepDirectory);
   const { lab } = network;
   try {
     progress('start');
@@ -118,8 +118,6 @@ export async function benchmarkImpairedLinks(
     }
   } catch (error) {
     failures.push(`${errorText(error)} — ${network.logTails()}`);
-  } finally {
-    network.close();
   }
   const otherShare = Math.max(busyBefore, stolenShare());
   return { system: system.id, round, megabits, failures, otherShare };

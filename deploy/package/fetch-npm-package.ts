@@ -1,7 +1,14 @@
 /** Downloads packages from the npm registry, and checks them against pinned hashes. */
 import { execFileSync } from 'node:child_process';
 import { hash } from 'node:crypto';
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempDisposableSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+} from 'node:fs';
 import { join } from 'node:path';
 import { resolvePackageFile } from '../../lib/core/io/package-file.ts';
 import { type Architecture, NODE_RUNTIME } from './executables.ts';
@@ -24,7 +31,8 @@ export function fetchPackage(name: string, integrity: string, cache: string): st
   const content = join(directory, 'package');
   if (existsSync(content)) return content;
   mkdirSync(cache, { recursive: true });
-  const tempDir = mkdtempSync(join(cache, 'fetch-'));
+  using temporary = mkdtempDisposableSync(join(cache, 'fetch-'));
+  const tempDir = temporary.path;
   try {
     const pack = ['pack', name, '--loglevel=error', '--pack-destination', tempDir];
     const file = join(tempDir, execFileSync('npm', pack, { encoding: 'utf8' }).trim());
@@ -38,8 +46,6 @@ export function fetchPackage(name: string, integrity: string, cache: string): st
     // Ignore the error if the package is in the cache after all. This happens when a concurrent
     // build has fetched the same package first.
     if (!existsSync(content)) throw error;
-  } finally {
-    rmSync(tempDir, { recursive: true, force: true });
   }
   return content;
 }

@@ -1,10 +1,12 @@
 /** Tests which VPN tunnels `weave expose` admits. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { buildHostTable } from '../../../../host/firewall/host-ruleset.ts';
 import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
 import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts';
 import { parseCidr } from '../../../../lib/core/ip.ts';
+import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
 import { hostRulesetInput } from '../../../support/host-ruleset-input.ts';
 import { requireNetns } from '../../../support/requirements.ts';
 import { listTunnelCommands, listWgQuickCommands } from '../../../support/vpn-rules.ts';
@@ -25,7 +27,7 @@ test('only a tunnel that leads to particular networks counts as a site', (t) => 
     'route add 192.168.0.0/16 dev office',
   ])
     netns.ip(...command.split(' '));
-  const handle = { path: netns.path, inode: 0, close: () => {} };
+  const handle = netnsHandle(netns.path);
   assert.deepEqual(createIpConfigurator(handle).siteTunnels(handle), ['office']);
 });
 
