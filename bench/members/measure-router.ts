@@ -2,24 +2,26 @@
  * Runs one real router in a simulated network, and measures its resource usage during events such
  * as a cold start, a host joining and a host being removed.
  */
+
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
+import { fetchShippedNode } from '../../deploy/package/fetch-npm-package.ts';
 import { WEAVER } from '../../test/support/bundles.ts';
 import { PASSWORD } from '../../test/support/e2e.ts';
 import { type Host, ownRouter, type RouterKind } from '../../test/support/lab/host.ts';
 import { Lab } from '../../test/support/lab/lab.ts';
 import { switchedHosts } from '../../test/support/lab/topologies.ts';
-import { fetchShippedNode } from '../../deploy/package/fetch-npm-package.ts';
+import { createPreloadOption } from '../preload-option.ts';
 import { summariseProfile } from './profile-summary.ts';
 import { ALLOCATION_CIDR, MEMBER_UNDERLAY, REMOVED_MEMBER } from './simulated-member.ts';
 import { listDifferences } from './verify.ts';
 
 const NETWORK_PROCESS = fileURLToPath(new URL('network-process.ts', import.meta.url));
-const PROBE = new URL('router-probe.ts', import.meta.url).href;
+const PROBE = fileURLToPath(new URL('router-probe.ts', import.meta.url));
 /**
  * The router counts as idle when the event loop stalls of the last QUIET_MS have used less than
  * QUIET_CPU_MS of CPU time in total.
@@ -78,7 +80,7 @@ const probedRouter: RouterKind = {
   ...ownRouter,
   argv: (host, options) => {
     const argv = ownRouter.argv(host, options).filter((word) => word !== '--no-expose');
-    return [fetchShippedNode(), `--import=${PROBE}`, ...argv.slice(argv.indexOf(WEAVER))];
+    return [fetchShippedNode(), createPreloadOption(PROBE), ...argv.slice(argv.indexOf(WEAVER))];
   },
 };
 

@@ -10,6 +10,7 @@ import { Workload } from '../../test/support/lab/workload.ts';
 import { run } from '../../test/support/shell.ts';
 import { waitFor } from '../../test/support/wait.ts';
 import { parseMetric } from '../measure/parse.ts';
+import { createPreloadOption } from '../preload-option.ts';
 import type { BenchNetwork } from '../setting.ts';
 import type { SystemUnderTest } from '../system.ts';
 
@@ -140,7 +141,7 @@ async function startVariant(
   flags: readonly string[],
 ) {
   const preload = variant.isGuarded
-    ? ['--import', join(import.meta.dirname, '../guard-preload.ts')]
+    ? [createPreloadOption(join(import.meta.dirname, '../guard-preload.ts'))]
     : [];
   const kind = createRouterKind([...preload, program]);
   const hosts = network.hosts.map(

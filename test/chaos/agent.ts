@@ -9,6 +9,7 @@ import { execFile, execFileSync } from 'node:child_process';
 import { createSocket, type Socket } from 'node:dgram';
 import { Resolver } from 'node:dns/promises';
 import { readFileSync } from 'node:fs';
+import { flushCompileCache } from 'node:module';
 import { connect, createServer, isIPv6 } from 'node:net';
 import { createInterface } from 'node:readline';
 
@@ -150,6 +151,8 @@ const HANDLERS = {
   },
   async weave({ args, isTerminal }: { args: readonly string[]; isTerminal: boolean }) {
     const { runWeave } = await import('./resident-cli.ts');
+    // An agent is killed, so it would never write the cache for the next one.
+    flushCompileCache();
     return await runWeave(args, isTerminal);
   },
   /** Returns the IPv4 addresses of a name, or an error code such as `ESERVFAIL`. */

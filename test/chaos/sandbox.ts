@@ -1,4 +1,5 @@
 /** Runs the shell commands and agents of one scenario in namespaces that have no other network. */
+
 import { type ChildProcessByStdio, spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmdirSync } from 'node:fs';
@@ -12,6 +13,7 @@ import { stripVTControlCharacters } from 'node:util';
 import { isolation } from '../runner/isolation.ts';
 import { buildTailscale } from '../support/lab/tailscale.ts';
 import { run } from '../support/shell.ts';
+import { COMPILE_CACHE } from '../support/tool-cache.ts';
 import { projectRoot } from '../support/vectors.ts';
 import { generousTimeoutMs } from '../support/wait.ts';
 import type { AgentMethods } from './agent.ts';
@@ -85,6 +87,7 @@ export class Sandbox {
       LAB: this.directory,
       CHECKOUT: checkout,
       NODE: process.execPath,
+      NODE_COMPILE_CACHE: COMPILE_CACHE,
       TAILSCALE: tailscale,
     };
     // The namespaces end with `cat`, which exits when this process closes its input or dies.

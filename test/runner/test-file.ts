@@ -1,5 +1,4 @@
 /** Runs one test file with Node's test runner, and collects its results. */
-import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { text } from 'node:stream/consumers';
 import { run } from 'node:test';
@@ -8,7 +7,7 @@ import { inspect } from 'node:util';
 import { setCertificatesAside } from '../support/outer-network.ts';
 import { SAFETY_VIOLATION } from '../support/safety.ts';
 import { THOROUGH_VARIABLE } from '../support/thoroughness.ts';
-import { projectRoot } from '../support/vectors.ts';
+import { COMPILE_CACHE } from '../support/tool-cache.ts';
 import { ISOLATED_VARIABLE, PRELOAD_OPTION, RUNNER_MESSAGE } from './preload-protocol.ts';
 
 /** Maximum number of characters of a failure's message that the summary repeats. */
@@ -63,8 +62,7 @@ export function prepareTestProcesses(): void {
   setCertificatesAside();
   delete process.env[ISOLATED_VARIABLE];
   process.env['NODE_OPTIONS'] = `${process.env['NODE_OPTIONS'] ?? ''} ${PRELOAD_OPTION}`;
-  // The cache saves each process from stripping the types of the same modules again.
-  process.env['NODE_COMPILE_CACHE'] ??= join(projectRoot, 'node_modules/.cache/node');
+  process.env['NODE_COMPILE_CACHE'] ??= COMPILE_CACHE;
   // Every call of `run` adds listeners to the process.
   process.setMaxListeners(0);
   process.on('exit', () => {

@@ -101,8 +101,8 @@ function listIpPackets(
   ): Packet => {
     const hostile = [sourceAddress, ...headerEnd, ...port, ...more];
     // Some builds of Linux 7.3 correct 192 of the hostile requests on a veth. They move 108 to the
-    // checksum field of TCP, UDP or SCTP. They cancel 72 that start in IP options, and 12 that start
-    // at ICMP's checksum.
+    // checksum field of TCP, UDP or SCTP. They cancel 72 that start in IP options, and 12 that
+    // start at ICMP's checksum.
     const moved = ['TCP', 'UDP', 'SCTP'].includes(name) ? [...port, ...more] : [];
     const cancelled = [
       ...(family.endsWith('options') ? headerEnd : []),

@@ -6,7 +6,13 @@ import { parsePort } from '../../../lib/api/network-policy-endpoints.ts';
 import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
 import { fake } from '../../support/context.ts';
 
-const PORT = { server: 'server', target: 'home', protocol: 'tcp', first: 8000, last: 8000 } as const;
+const PORT = {
+  server: 'server',
+  target: 'home',
+  protocol: 'tcp',
+  first: 8000,
+  last: 8000,
+} as const;
 const record = (name: string, address: string) =>
   ({ hostname: `${name}.weave.local.`, address, origin: 'home', tombstone: 0 }) as const;
 const report = fake<RouterStatusReport>({

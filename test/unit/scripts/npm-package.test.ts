@@ -24,7 +24,7 @@ import { projectRoot } from '../../support/vectors.ts';
 
 const OWNER = 1000;
 
-test("the first commands build the package once, and leave its owner able to remove it", async (t) => {
+test('the first commands build the package once, and leave its owner able to remove it', async (t) => {
   if (!requireRealRoot(t)) return;
   using folder = mkdtempDisposableSync(join(tmpdir(), 'weave-npm-'));
   const root = join(folder.path, 'node_modules/weave-net');

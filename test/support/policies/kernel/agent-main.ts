@@ -6,9 +6,11 @@
  *
  * Raw frames and SCTP require CAP_NET_RAW. Source: packet(7).
  */
+
 import { createSocket } from 'node:dgram';
 import { once } from 'node:events';
 import { existsSync } from 'node:fs';
+import { flushCompileCache } from 'node:module';
 import { connect, createServer, Socket } from 'node:net';
 import { createInterface } from 'node:readline';
 import { setTimeout as delay } from 'node:timers/promises';
@@ -313,6 +315,8 @@ export type Orders = typeof ORDERS;
 if (fd >= 0) setInterval(receive, POLL_MS);
 await serve('0.0.0.0');
 if (existsSync('/proc/net/if_inet6')) await serve('::');
+// An agent is killed, so it would never write the cache for the next one.
+flushCompileCache();
 process.stdout.write('[0]\n');
 createInterface({ input: process.stdin })
   .on('line', async (line) => {
