@@ -293,6 +293,7 @@ export class DataPlane {
 
   setPublishedPorts(table: PublishedPortTable | null): void {
     this.#guard.setPublishedPorts(table);
+    this.#gate.setPublishedPorts(table);
   }
 
   setWorkerGate(state: GateState | null): void {

@@ -14,8 +14,8 @@ export interface Opening {
   readonly ports?: { readonly protocol: number; readonly first: number; readonly last: number };
   /** The source MAC addresses whose broadcasts the bridge keeps within `networks`. */
   readonly confinedMacs?: { readonly first: number; readonly last: number };
-  /** Whether it leads countless public clients to a workload, so never to the DNS server. */
-  readonly isPublishedWorkload?: boolean;
+  /** The target of a publication. Countless public clients reach a workload, but no DNS server. */
+  readonly published?: 'host' | 'workload';
 }
 
 export interface GateAttempt {

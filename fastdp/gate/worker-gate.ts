@@ -16,9 +16,16 @@ import type { ForwardingTable } from '../forwarding-table.ts';
 import { readU32, readU48 } from '../packet/datagram-layout.ts';
 import { Frame, type FrameBytes, parseFrame } from '../packet/frame.ts';
 import { buildIcmpRefusal, MAX_ICMP_ERROR_FRAME_BYTES } from '../packet/icmp-errors.ts';
+import type { PublishedPortTable } from '../published-port-guard.ts';
 import { NO_VERDICT, VerdictCache } from '../verdict-cache.ts';
 import type { GateMemory } from './gate-memory.ts';
-import { admitsAttempt, type GateTable, isOpenTo, type Opening } from './gate-table.ts';
+import {
+  admitsAttempt,
+  type GateAttempt,
+  type GateTable,
+  isOpenTo,
+  type Opening,
+} from './gate-table.ts';
 import { GatedPacket, hasGroupMac, PacketKind } from './gated-packet.ts';
 
 /** Receives the start of a refused IP packet. */
@@ -47,6 +54,7 @@ export class WorkerGate {
   readonly #answer = new Frame();
   readonly #answerBytes = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
   #state: GateState | null = null;
+  #publishedPorts: PublishedPortTable | null = null;
   /** The peer that was last found to be a worker, and its name as two words of a key. */
   readonly #lastWorker = new Float64Array(1).fill(-1);
   readonly #lastWorkerWords = new Int32Array(this.#lastWorker.buffer);
@@ -60,6 +68,11 @@ export class WorkerGate {
   setState(state: GateState | null): void {
     this.#state = state;
     this.forgetPeers();
+    this.#verdicts.clear();
+  }
+
+  setPublishedPorts(table: PublishedPortTable | null): void {
+    this.#publishedPorts = table;
     this.#verdicts.clear();
   }
 
@@ -149,9 +162,23 @@ export class WorkerGate {
   #searchOpenings(openings: readonly Opening[], worker: PeerName, buffer: Uint8Array): number {
     const { destinationAt, isIpv6, protocol, destinationPort: port } = this.#packet;
     const to = ipFromBytes(buffer.subarray(destinationAt, destinationAt + (isIpv6 ? 16 : 4)));
-    const found = openings.filter((each) => admitsAttempt(each, { worker, to, protocol, port }));
-    if (found.some(({ isPublishedWorkload }) => isPublishedWorkload)) return Verdict.published;
+    const attempt = { worker, to, protocol, port };
+    const found = openings.filter(
+      (each) => admitsAttempt(each, attempt) && (!each.published || this.#isGuarded(attempt)),
+    );
+    if (found.some(({ published }) => published === 'workload')) return Verdict.published;
     return found.length > 0 || this.#packet.isForListeners(buffer) ? Verdict.open : Verdict.closed;
+  }
+
+  /**
+   * Returns whether a published port is limited to public clients. The two tables arrive separately,
+   * and in between, the server could otherwise connect from its own address.
+   */
+  #isGuarded({ worker, to, protocol, port }: GateAttempt): boolean {
+    return (this.#publishedPorts?.targets ?? [])
+      .flatMap(({ addresses, ports }) => (addresses.includes(to) ? ports : []))
+      .filter((each) => each.server === worker && each.protocol === protocol)
+      .some(({ first, last }) => first <= port && port <= last);
   }
 
   #isConfinedBroadcast({ openings }: GateTable, worker: PeerName, frame: FrameBytes): boolean {

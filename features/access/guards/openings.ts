@@ -67,8 +67,8 @@ export function listOpenings(
     const opening = {
       ...{ reason: 'the port is published', workers: [server.host], ports },
       addresses: target.workload === undefined ? addresses : new Set(inWorkload),
-      isPublishedWorkload: target.workload !== undefined,
-    };
+      published: target.workload === undefined ? 'host' : 'workload',
+    } as const;
     return target.host === admin ? opening : [];
   });
   const overlay = [...host.exposedCidrs(), ...(ipam ? [ipam.universe] : [])];

@@ -10,6 +10,7 @@ import { test } from 'node:test';
 import { GateMemory } from '../../../../fastdp/gate/gate-memory.ts';
 import type { Opening } from '../../../../fastdp/gate/gate-table.ts';
 import { writeEncapsulationHeader, writeU48 } from '../../../../fastdp/packet/datagram-layout.ts';
+import type { PublishedPortTable } from '../../../../fastdp/published-port-guard.ts';
 import { concatBytes } from '../../../../lib/core/bytes.ts';
 import { ipBytes, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.ts';
@@ -145,14 +146,38 @@ for (const { server: from, cabin: to, icmp, group } of FAMILIES) {
   });
 }
 
+function publishOnServer(
+  address: string,
+  ports: NonNullable<Opening['ports']>,
+): PublishedPortTable {
+  const port = { ...ports, server: NAME_A + 1, clientFamilies: [4] } as const;
+  const targets = [{ addresses: [parseIp(address)], ports: [port] }];
+  return { nonClients: [parseCidr('10.0.0.0/8')], targets };
+}
+
+test("a published port never admits the server's own address, whichever table comes first", () => {
+  const ports = { protocol: UDP, first: 81, last: 81 };
+  const { cabin, passes } = chain({
+    openings: [{ addresses: new Set([parseIp(CABIN)]), ports, published: 'host' }],
+  });
+  const listAdmitted = () =>
+    [SERVER, '11.0.0.1'].filter((from) => passes(frameOf(udp(from, CABIN, 1, 81))));
+  assert.deepEqual(listAdmitted(), []);
+  cabin.plane.setPublishedPorts(publishOnServer(CABIN, ports));
+  assert.deepEqual(listAdmitted(), ['11.0.0.1']);
+  cabin.plane.setPublishedPorts(null);
+  assert.deepEqual(listAdmitted(), []);
+});
+
 test("a worker's surplus of DNS clients is reported, and closes no published port 53", () => {
   const dns = { protocol: UDP, first: 53, last: 53 };
-  const { network, memory, passes } = chain({
+  const { network, cabin, memory, passes } = chain({
     openings: [
       { addresses: new Set([parseIp(CABIN)]), ports: dns },
-      { addresses: new Set([parseIp('10.32.0.9')]), ports: dns, isPublishedWorkload: true },
+      { addresses: new Set([parseIp('10.32.0.9')]), ports: dns, published: 'workload' },
     ],
   });
+  cabin.plane.setPublishedPorts(publishOnServer('10.32.0.9', dns));
   const sources = Array.from({ length: 1100 }, (_, at) => `11.0.${at >> 8}.${at & 255}`);
   const ask = (to: string) => sources.filter((from) => passes(frameOf(udp(from, to, 1, 53))));
   const admitted = ask(CABIN);
