@@ -9,6 +9,7 @@ import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { reportEvidence } from '../runner/preload-protocol.ts';
+import '../support/bundles.ts';
 import { NEIGHBOUR_PROGRAMS } from '../support/lab/neighbours.ts';
 import { requireIpv6, requireRealRoot, requireTool, requireTun } from '../support/requirements.ts';
 import { SEED_OFFSET } from '../support/seed.ts';

@@ -11,6 +11,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { fileURLToPath } from 'node:url';
 import { stripVTControlCharacters } from 'node:util';
 import { isolation } from '../runner/isolation.ts';
+import '../support/bundles.ts';
 import { buildTailscale } from '../support/lab/tailscale.ts';
 import { run } from '../support/shell.ts';
 import { COMPILE_CACHE } from '../support/tool-cache.ts';

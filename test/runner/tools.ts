@@ -143,10 +143,7 @@ export const TOOLS: Readonly<Record<string, Tool>> = {
   ufw: service({ ufw: 'ufw' }),
 };
 
-/**
- * Returns the programs and Debian packages of the named tools, filtered by `kind`.
- * @public `scripts/bootstrap.mjs` imports this from the build output.
- */
+/** Returns the programs and Debian packages of the named tools, filtered by `kind`. */
 export function requiredPackages(names: readonly string[], kind: Tool['kind']): Tool['packages'] {
   const tools = names.flatMap((name) => TOOLS[name] ?? []).filter((tool) => tool.kind === kind);
   return Object.assign({}, ...tools.map((tool) => tool.packages));

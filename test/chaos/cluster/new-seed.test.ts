@@ -9,6 +9,7 @@ import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
 import { reportEvidence } from '../../runner/preload-protocol.ts';
+import '../../support/bundles.ts';
 import { requirePrograms } from '../../support/cluster/programs.ts';
 import { requireTun } from '../../support/requirements.ts';
 import { SEED_OFFSET } from '../../support/seed.ts';

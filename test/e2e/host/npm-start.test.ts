@@ -3,6 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { StateFileName } from '../../../lib/api/host-resource-names.ts';
+import '../../support/bundles.ts';
 import { e2e } from '../../support/e2e.ts';
 import { run } from '../../support/shell.ts';
 import { projectRoot } from '../../support/vectors.ts';

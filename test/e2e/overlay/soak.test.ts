@@ -8,6 +8,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import '../../support/bundles.ts';
 import { requireNetns, requireTool, requireTun } from '../../support/requirements.ts';
 import { run } from '../../support/shell.ts';
 import { searchSize } from '../../support/thoroughness.ts';

@@ -7,6 +7,7 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { copyFileSync, cpSync, existsSync, mkdirSync, readFileSync, symlinkSync } from 'node:fs';
 import { basename, dirname, join, relative } from 'node:path';
 import { copyRuntimeFiles } from '../../../deploy/package/build-node-programs.ts';
+import '../bundles.ts';
 import { projectRoot } from '../vectors.ts';
 
 const DOCKERFILE = join(projectRoot, 'deploy/kubernetes/Dockerfile');

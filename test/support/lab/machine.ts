@@ -9,6 +9,7 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
 import { reportEvidence } from '../../runner/preload-protocol.ts';
+import '../bundles.ts';
 import { debianMirror } from '../conda-forge.ts';
 import { inOuterNetwork } from '../outer-network.ts';
 import { type RunResult, run, runOk, runSync } from '../shell.ts';

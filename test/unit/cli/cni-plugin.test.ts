@@ -15,6 +15,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { installCniPlugin } from '../../../cli/io/install-cni-plugin.ts';
+import '../../support/bundles.ts';
 import { run } from '../../support/shell.ts';
 
 test('installing the CNI plugin creates weave-net and weave-ipam, replacing the Weave Net 2 plugin', async (t) => {

@@ -14,6 +14,7 @@ import { listDebianLibraryDependencies } from '../../../deploy/package/debian-de
 import { buildDebianPackage } from '../../../deploy/package/debian-package.ts';
 import { buildRpmPackage } from '../../../deploy/package/rpm-package.ts';
 import { SBOM_AND_LICENCE_FILES } from '../../../deploy/package/sbom-and-licences.ts';
+import '../../support/bundles.ts';
 import { requireTool } from '../../support/requirements.ts';
 import { projectRoot } from '../../support/vectors.ts';
 

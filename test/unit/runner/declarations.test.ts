@@ -6,7 +6,7 @@ import { test } from 'node:test';
 import { EXPECTED_SKIPS } from '../../runner/attempts.ts';
 import { isDeclared, parseDeclarations } from '../../runner/declarations.ts';
 import { trialsOf } from '../../runner/explore.ts';
-import { declaredTools, planJobs, selectFiles } from '../../runner/plan.ts';
+import { declaredTools, needsBundles, planJobs, selectFiles } from '../../runner/plan.ts';
 import { parseRunOptions } from '../../runner/run-options.ts';
 import { TOOLS } from '../../runner/tools.ts';
 import { requireAegis, requireTool } from '../../support/requirements.ts';
@@ -52,6 +52,14 @@ test('every test file is either run once by npm run verify, or in the rotation o
   assert.deepEqual([...verified, ...explored].sort(), all.sort());
   const inCi = filesOf('--ci');
   assert.ok(filesOf().every((name) => inCi.includes(name)));
+});
+
+test('a stage that runs on its own builds the bundles, instead of testing older ones', () => {
+  const files = filesOf('--explore', 'interop', 'cluster', 'boot', 'arm64', 'chaos');
+  assert.deepEqual(
+    files.filter((name) => !needsBundles([name])),
+    [],
+  );
 });
 
 test('CI runs the end-to-end files that the security guide cites, and npm run verify the others', () => {
