@@ -41,7 +41,7 @@ const ISOLATION_NOTES = {
 const NARROWING_VARIABLES = [
   /^(SIM|IPAM)_|^(UPDATE_GOLDEN|CONFORMANCE_TESTS|PODMAN_CONTAINERS|WRONG_SETTINGS)$/,
   /^(DEBIAN_RELEASE|KUBERNETES_VERSION|DOCKER_ENGINE|SEED_OFFSET)$/,
-  /^WEAVE_(LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
+  /^WEAVE_(BUILD_VERSION|LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
 ];
 /** The engine for the stages that `npm run verify` adds to CI, which has no time to build it. */
 const CURRENT_DOCKER: EngineName = '29';
@@ -172,8 +172,11 @@ async function runAndSummarise(
 }
 
 /** Runs CI or the release check. Both save their results, but CI uses none of the earlier ones. */
-async function runGate(selected: readonly string[], options: RunOptions): Promise<number> {
-  const checkout = new Checkout(projectRoot);
+async function runGate(
+  checkout: Checkout,
+  selected: readonly string[],
+  options: RunOptions,
+): Promise<number> {
   const code = checkout.describe();
   const saved = new SavedResults(join(TOOL_CACHE, 'results'), checkout, await readToolVersions());
   if (options.mode === 'ci') return await runAndSummarise(selected, options, [], saved);
@@ -211,13 +214,16 @@ async function main(options: RunOptions): Promise<number> {
       `this command has no file in ${groups.join(', ')} with "${only}" in its path`,
     );
   }
-  if (mode === 'ci' || mode === 'verify') lint();
-  await provideTools(selected, options);
+  // A gate records the content first, so that it notices an edit that follows the lint or the build.
+  const checkout = mode === 'ci' || mode === 'verify' ? new Checkout(projectRoot) : null;
+  if (checkout !== null) lint();
   setTestVariables(options);
+  await provideTools(selected, options);
   prepareTestProcesses();
   if (mode === 'explore')
     return EXIT_CODES[(await explore(selected, minutes)) ? 'passed' : 'failed'];
-  return await (mode === 'test' ? runAndSummarise : runGate)(selected, options);
+  if (checkout === null) return await runAndSummarise(selected, options);
+  return await runGate(checkout, selected, options);
 }
 
 try {

@@ -5,15 +5,20 @@
 import { execFileSync } from 'node:child_process';
 import { hash } from 'node:crypto';
 import { readFileSync, statSync } from 'node:fs';
-import { join, relative } from 'node:path';
+import { join, matchesGlob, relative } from 'node:path';
 import { ImportGraph } from './imports.ts';
 
 const isPage = (path: string): boolean => path.endsWith('.md');
 const isModule = (path: string): boolean => /\.(ts|mjs)$/.test(path);
 
-/** Reports whether a program that a test starts could use a file without the test naming it. */
-const isForPrograms = (path: string): boolean =>
-  !isPage(path) && !/^(test|bench)\/.*\.ts$|^bench\/results\//.test(path);
+/**
+ * Reports whether a program that a test starts could use a file without the test naming it.
+ * @param shipped The `files` of package.json, which include the demo's modules in `bench/`.
+ */
+function isForPrograms(path: string, shipped: readonly string[]): boolean {
+  if (isPage(path) || /^test\/.*\.ts$|^bench\/results\//.test(path)) return false;
+  return !/^bench\/.*\.ts$/.test(path) || shipped.some((pattern) => matchesGlob(path, pattern));
+}
 
 export interface Inputs {
   /** The files whose content counts, relative to the root. Some may not exist. */
@@ -27,6 +32,7 @@ export class Checkout {
   readonly #root: string;
   readonly #graph: ImportGraph;
   readonly #files = new Map<string, { readonly digest: string; readonly mtimeMs: number }>();
+  readonly #forPrograms: readonly string[];
 
   constructor(root: string) {
     this.#root = root;
@@ -39,6 +45,8 @@ export class Checkout {
       const digest = `${hash('sha256', readFileSync(join(root, path)))} ${isExecutable}`;
       this.#files.set(path, { digest, mtimeMs: stats.mtimeMs });
     }
+    const { files = [] } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'));
+    this.#forPrograms = [...this.#files.keys().filter((path) => isForPrograms(path, files))];
   }
 
   #git(...args: string[]): string {
@@ -77,8 +85,7 @@ export class Checkout {
     const entries = [...modules, ...files.values().filter(isModule)];
     const closure = this.#graph.closure(entries.map((path) => join(this.#root, path)));
     for (const path of closure) files.add(relative(this.#root, path));
-    if (this.#graph.startsPrograms(closure))
-      for (const path of all.filter(isForPrograms)) files.add(path);
+    if (this.#graph.startsPrograms(closure)) for (const path of this.#forPrograms) files.add(path);
     return { files: [...files].sort(), names: [...names].sort() };
   }
 

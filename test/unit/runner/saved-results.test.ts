@@ -14,7 +14,7 @@ import { Checkout } from '../../runner/inputs.ts';
 import { SavedResults } from '../../runner/saved-results.ts';
 
 const FILES = {
-  'package.json': '{}',
+  'package.json': '{"files": ["bench/demo.ts"]}',
   'package-lock.json': '{}',
   'docs/guide.md': '',
   'docs/other.md': '',
@@ -78,6 +78,8 @@ test('an edit voids only the results that depend on it, and undoing it restores 
     'docs/other.md': [],
     'docs/new.md': ['index'],
     'router/start.ts': ['routers', 'manual'],
+    'bench/demo.ts': ['routers', 'manual'],
+    'bench/other.ts': [],
     'router/new.ts': ['routers', 'manual'],
     'deploy/weave.service': ['routers', 'manual'],
     'lib/text.ts': ['pure', 'routers', 'manual'],
