@@ -10,13 +10,17 @@ import { installNode } from './fetch-node.mjs';
 import { fail, findNodeProblem, requireSupportedCpu } from './supported-node.mjs';
 
 requireSupportedCpu();
+const root = fileURLToPath(new URL('..', import.meta.url));
 const problem = findNodeProblem();
 if (problem === null) {
   await import('./npm-scripts.ts');
+} else if (process.execPath.startsWith(`${root}node_modules/.node/`)) {
+  // Otherwise this script would find the same download, and start itself without end.
+  fail(`${problem} Check NODE_OPTIONS, or delete ${root}node_modules/.node and try again.`);
 } else {
   console.error(`${problem} Downloading another version into this directory …`);
   const node =
-    (await installNode(fileURLToPath(new URL('..', import.meta.url)))) ??
+    (await installNode(root)) ??
     fail(
       'The download failed. Install the weave-net package, which includes Node, or install a current Node from https://nodejs.org/en/download.',
     );

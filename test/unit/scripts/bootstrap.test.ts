@@ -74,6 +74,18 @@ test('npm start downloads a newer Node if the installed one is too old', async (
   assert.equal(fetched.stdout, `${join(folder, 'scripts/bootstrap.mjs')} start --demo\n`);
 });
 
+test('npm start does not restart itself if the downloaded Node is unsuitable too', async (t) => {
+  const folder = temporaryFolder(t);
+  cpSync(scripts, join(folder, 'scripts'), { recursive: true });
+  cpSync(join(projectRoot, 'package.json'), join(folder, 'package.json'));
+  const pretend = `data:text/javascript,process.execPath='${folder}/node_modules/.node/node'`;
+  const options = ['--no-strip-types', '--import', pretend];
+  const argv = [process.execPath, ...options, join(folder, 'scripts/bootstrap.mjs'), 'start'];
+  const { code, stderr } = await run(argv);
+  assert.equal(code, 1);
+  assert.match(stderr, /^[^\n]* cannot run TypeScript\. .* delete \S+\/\.node and try again\.\n$/);
+});
+
 test('only the Node versions that `engines` admits are supported', async () => {
   const program = `import { findNodeProblem } from '${pathToFileURL(join(scripts, 'supported-node.mjs'))}';
     console.log(['20.19.0', '24.24.0', '25.9.0', '26.0.0', '100.0.0'].filter((node) => {
