@@ -10,7 +10,7 @@
  * @tools busybox iptables kubernetes openssl tcpdump
  */
 import assert from 'node:assert/strict';
-import { readFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { getAddressBitLength, type Ip } from '../../lib/core/ip.ts';
@@ -91,8 +91,10 @@ test("after an upgrade, pods' connections to other nodes are encrypted", async (
   if (previous === null) return;
   const lab = Lab.forTest(t);
   await lab.withLogsOnFailure(t, async () => {
+    // Only older releases compile their tests.
+    const compiled = join(previous.dist, 'test/support/cluster/images.js');
     const former: { buildImages: typeof buildImages } = await import(
-      join(previous.dist, 'test/support/cluster/images.js')
+      existsSync(compiled) ? compiled : join(previous.dist, '../test/support/cluster/images.ts')
     );
     const cluster = await Cluster.start(lab, programs, {
       nodes: 3,
