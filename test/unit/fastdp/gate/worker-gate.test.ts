@@ -13,6 +13,7 @@ import { writeEncapsulationHeader, writeU48 } from '../../../../fastdp/packet/da
 import type { PublishedPortTable } from '../../../../fastdp/published-port-guard.ts';
 import { concatBytes } from '../../../../lib/core/bytes.ts';
 import { ipBytes, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../../sim/world/data-planes.ts';
 import {
   ethernet,
@@ -150,7 +151,7 @@ function publishOnServer(
   address: string,
   ports: NonNullable<Opening['ports']>,
 ): PublishedPortTable {
-  const port = { ...ports, server: NAME_A + 1, clientFamilies: [4] } as const;
+  const port = { ...ports, server: (NAME_A + 1) as PeerName, clientFamilies: [4] } as const;
   const targets = [{ addresses: [parseIp(address)], ports: [port] }];
   return { nonClients: [parseCidr('10.0.0.0/8')], targets };
 }
