@@ -67,6 +67,8 @@ const guardedAddressSchema = z.object({
   name: z.string(),
   address: ip,
   subject: z.string(),
+  /** Set if this host has never had the grant for the record, so other hosts guard nothing. */
+  isLocalOnly: z.literal(true).optional(),
 });
 export type GuardedAddress = z.infer<typeof guardedAddressSchema>;
 

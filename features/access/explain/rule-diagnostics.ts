@@ -120,7 +120,9 @@ export class RuleDiagnostics {
     const missing = grants?.explain(from) ?? grants?.explain(to);
     if (!missing) return byRules;
     // Whether a missing grant for a name matters depends on the host that applies the rules.
-    const allowed = missing.blocksTraffic || byRules?.allowed === false ? false : null;
+    const isWithinHost = Boolean(hosts.fromHost) && hosts.fromHost === hosts.toHost;
+    const allowed =
+      (missing.blocksTraffic && !isWithinHost) || byRules?.allowed === false ? false : null;
     const verdict = allowed === null ? 'unknown' : 'refused';
     return { allowed, lines: [`${verdict}: ${missing.reason}; ${missing.fix}`] };
   }

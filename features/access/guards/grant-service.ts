@@ -227,12 +227,15 @@ export class GrantService {
     );
     if (missing === undefined) return null;
     const { host, subject, address } = missing;
+    const localOnly = (this.#names?.addresses ?? []).flatMap((row) =>
+      row.isLocalOnly && row.address === address ? row.subject : [],
+    );
     return {
       reason: `${this.#nameOf(host)} has no grant for ${subject}`,
       fix: this.#advise(host, [subject]),
-      blocksTraffic: this.#groups.some((group) =>
-        isRefused(group, host, parseIpOrNull(address ?? '')),
-      ),
+      blocksTraffic: this.#groups
+        .filter((group) => !localOnly.includes(group.subject))
+        .some((group) => isRefused(group, host, parseIpOrNull(address ?? ''))),
     };
   }
 

@@ -165,9 +165,16 @@ export class GuardedNames {
       !isStatic(entry) || (sources.has(name) && !this.#isInLan(entry.data as Ip));
     // A host that loses a grant also loses the addresses that it still has under that name. If the
     // withdrawal came before the rule, those are the records that have counted until now.
-    const hasLostGrant = (entry: DnsNameEntry, name: string): boolean =>
-      this.#addresses.has(keyOf(this.#toRow(entry, name))) ||
-      (this.#isWithdrawn(entry.origin, name) && !this.lacksGrant(entry));
+    const hasLostGrant = (entry: DnsNameEntry, name: string): boolean => {
+      const earlier = this.#addresses.get(keyOf(this.#toRow(entry, name)));
+      if (earlier !== undefined && !earlier.isLocalOnly) return true;
+      return this.#isWithdrawn(entry.origin, name) && !this.lacksGrant(entry);
+    };
+    const toRuleRows = (entry: DnsNameEntry, name: string): GuardedAddress[] => {
+      const row = this.#toRow(entry, name);
+      if (this.#mayRun(entry.origin, row.name) || hasLostGrant(entry, name)) return [row];
+      return entry.origin === localPeer ? [{ ...row, isLocalOnly: true }] : [];
+    };
     // A relay can withhold a host's records, so their absence frees nothing.
     const withheld = this.addresses.filter(
       ({ origin, subject }) =>
@@ -181,8 +188,7 @@ export class GuardedNames {
       ...[...ruleNames].flatMap((name) =>
         this.#lookUp(name)
           .filter((entry) => guardsAddress(entry) && isPrivileged(entry, name))
-          .filter((entry) => isGranted(entry) || hasLostGrant(entry, name))
-          .map((entry) => this.#toRow(entry, name)),
+          .flatMap((entry) => toRuleRows(entry, name)),
       ),
       ...adminEntries
         .filter((entry) => guardsAddress(entry) && !isStatic(entry))
@@ -192,7 +198,8 @@ export class GuardedNames {
     const obsolete = new Set(this.#addresses.keys());
     for (const row of current) {
       const key = keyOf(row);
-      if (!obsolete.delete(key)) this.#addresses.set(key, row);
+      obsolete.delete(key);
+      this.#addresses.set(key, row);
     }
     this.#obsolete = obsolete;
     const adminNetworks = (docker?.directory.claims ?? []).filter(

@@ -25,7 +25,7 @@ const NETWORKS = ['front', 'private'].map((network, index) => ({
   subnet: parseCidr(`10.48.${index}.0/24`),
 }));
 
-function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
+function setUp(lans: ReturnType<GrantsContext['listLans']> = [], localPeer = HOME) {
   const members = createMember(HOME);
   for (const [name, label] of [
     [CABIN, 'cabin'],
@@ -43,6 +43,7 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = []) {
   };
   const context = fake<GrantsContext>({
     ...testContext({
+      localPeer,
       names: { table, domain: DOMAIN },
       host: { exposedCidrs: () => [parseCidr('10.32.0.1/12')] },
       mesh: { admitsLegacyPeers: () => false },
@@ -181,6 +182,19 @@ test('withdrawing a name takes its address away, and a typo is refused', () => {
   service.release(service.listReleasable());
   assert.deepEqual(usersOf('10.32.0.3'), []);
   assert.match(service.explain('10.32.0.3')?.fix ?? '', /'weave grant server db'/);
+});
+
+test('a worker knows that a lost grant cuts its workload off, and one that it never had does not', () => {
+  const { publish, addRule, service, usersOf } = setUp([], SERVER);
+  publish(CABIN, 'db', '10.32.0.2');
+  publish(SERVER, 'db', '10.32.0.3');
+  addRule('db');
+  assert.equal(service.explain('10.32.0.3')?.blocksTraffic, false);
+  assert.deepEqual(usersOf('10.32.0.3'), []);
+  service.change('server', ['db'], true);
+  assert.equal(service.explain('10.32.0.3'), null);
+  service.change('server', ['db'], false);
+  assert.equal(service.explain('10.32.0.3')?.blocksTraffic, true);
 });
 
 test('a routed LAN is open only to its gateways, even if a rule names a machine there', () => {
