@@ -194,7 +194,7 @@ function revokeApprovals(model: Model, host: Host): string[] {
     .map(({ lan }) => on(admin, `weave route revoke ${subnetOf(lan)} ${host.name}`));
 }
 
-/** A permanent host's publications also outlast `weave reset`. */
+/** Publications also outlast `weave reset`, after which a server cannot confirm their removal. */
 function removePublications(model: Model, host: Host): string[] {
   const admin = members(model).find((other) => other !== host && isAdmin(other));
   if (admin === undefined || host.kind !== 'permanent') return [];
@@ -210,9 +210,9 @@ const listResets: Operation = (model) =>
   ].map((host) => ({
     title: host.id,
     commands: [
+      ...removePublications(model, host),
       on(host, 'weave reset'),
       ...revokeApprovals(model, host),
-      ...removePublications(model, host),
       ...deleteWorkloads(model, host),
     ],
     apply() {
