@@ -30,7 +30,7 @@ export function buildCommit(commit: string): string {
     mkdirSync(cwd, { recursive: true });
     git('archive', `--output=${join(cwd, 'source.tar')}`, hash);
     execFileSync('tar', ['-xf', 'source.tar'], { cwd });
-    for (const args of [['ci'], ['run', 'build']])
+    for (const args of [['ci'], ['run', 'build', '--ignore-scripts=false']])
       execFileSync('npm', ['--silent', ...args], { cwd, stdio: 'inherit' });
     writeFileSync(marker, '');
   }

@@ -19,31 +19,40 @@ process.title = 'weave';
 /** @param {string} directory */
 const isBuilt = (directory) => existsSync(join(directory, 'dist/.sources'));
 
+/** @param {string} directory */
+function isWritable(directory) {
+  try {
+    accessSync(directory, constants.W_OK);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 /**
- * Returns `root`, or a copy in this user's cache if another user has installed the package.
+ * Returns a copy of the package in this user's cache, for one that another user has installed.
  * @param {string} root
  */
-function provideWritableTree(root) {
+function copyToCache(root) {
+  const { ctimeMs } = statSync(join(root, 'package.json'));
+  const copy = join(homedir(), `.cache/weave-net/npm-package-${ctimeMs}`);
+  if (existsSync(join(copy, 'node_modules'))) return copy;
+  const skipped = ['node_modules', 'dist'].map((name) => join(root, name));
+  // npm installs the dependencies either inside the package or next to it.
+  const modules = join(fileURLToPath(import.meta.resolve('esbuild/package.json')), '../..');
   try {
-    accessSync(root, constants.W_OK);
-    return root;
-  } catch {
-    const { ctimeMs } = statSync(join(root, 'package.json'));
-    const copy = join(homedir(), `.cache/weave-net/npm-package-${ctimeMs}`);
-    const modules = join(root, 'node_modules');
-    if (!existsSync(join(copy, 'node_modules'))) {
-      const skipped = [modules, join(root, 'dist')];
-      cpSync(root, copy, { recursive: true, filter: (path) => !skipped.includes(path) });
-      symlinkSync(modules, join(copy, 'node_modules'));
-    }
-    return copy;
+    cpSync(root, copy, { recursive: true, filter: (path) => !skipped.includes(path) });
+    symlinkSync(modules, join(copy, 'node_modules'));
+  } catch (error) {
+    fail(`Weave Net is not built yet: ${error}. Run this command once as the owner of ${root}.`);
   }
+  return copy;
 }
 
 const problem = findNodeProblem();
 if (problem !== null) fail(problem);
 const installed = join(fileURLToPath(import.meta.url), '../..');
-const root = isBuilt(installed) ? installed : provideWritableTree(installed);
+const root = isBuilt(installed) || isWritable(installed) ? installed : copyToCache(installed);
 if (!isBuilt(root)) {
   const hook = ['--disable-warning=ExperimentalWarning', '--import=./scripts/strip-types.mjs'];
   const argv = ['.', process.execPath, ...hook, 'scripts/build.ts'];

@@ -10,7 +10,7 @@ RUN mkdir dist && sh libaegis.sh dist
 COPY . .
 # The build context has no git history, so only this argument can mark the image as a release.
 ARG WEAVE_BUILD_VERSION
-RUN npm run build && node deploy/package/assemble-container-image.ts --out /image
+RUN node scripts/build.ts && node deploy/package/assemble-container-image.ts --out /image
 
 # Build the standard loopback and portmap CNI plugins, for nodes that do not have them.
 FROM golang:1.27 AS reference

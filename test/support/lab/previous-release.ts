@@ -46,7 +46,7 @@ async function build(commit: string, folder: string): Promise<void> {
   using temporary = mkdtempDisposableSync(`${folder}.`);
   const started = temporary.path;
   const script = `git -C "$1" archive "$2" | tar -x -C "$3"; cd "$3"
-    npm ci --prefer-offline --no-audit --no-fund; npm run build`;
+    npm ci --prefer-offline --no-audit --no-fund; npm run build --ignore-scripts=false`;
   const argv = ['sh', '-ec', script, 'sh', projectRoot, commit, started];
   await runOk(inOuterNetwork(argv), { timeoutMs: BUILD_MS });
   renameSync(started, folder);
