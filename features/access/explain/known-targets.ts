@@ -25,7 +25,7 @@ export interface CommandContext extends AccessContext {
   readonly faults: RuleFaultExchange;
   readonly gate: AdminGate;
   /** Null if grants do not apply. */
-  readonly grants: Pick<GrantService, 'grantToHolders' | 'explain'> | null;
+  readonly grants: Pick<GrantService, 'grantToHolders' | 'listUngrantedNames' | 'explain'> | null;
 }
 
 /**

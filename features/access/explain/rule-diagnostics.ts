@@ -20,7 +20,12 @@ import { parseOrNull, truncateText } from '../../../lib/core/untrusted-text.ts';
 import { getHostIdentity, hasDns, listHostEntries } from '../context.ts';
 import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import { isStaticEntry } from '../names/target-record-trust.ts';
-import { formatAllowCommand, formatAllowRule, isNamedEndpoint } from '../rules/rule.ts';
+import {
+  DENY_ALL_SOURCE_KEYWORD,
+  formatAllowCommand,
+  formatAllowRule,
+  isNamedEndpoint,
+} from '../rules/rule.ts';
 import { createRuleFault } from '../rules/rule-faults.ts';
 import { type CommandContext, KnownTargets } from './known-targets.ts';
 import {
@@ -33,6 +38,9 @@ import { findUnmatchedRules } from './unmatched-rules.ts';
 
 /** The peer names of the hosts of a connection's ends, as far as the caller knows them. */
 type EndHosts = Partial<Record<'fromHost' | 'toHost', string | undefined>>;
+
+const isWithinHost = ({ fromHost, toHost }: EndHosts): boolean =>
+  Boolean(fromHost) && fromHost === toHost;
 
 export class RuleDiagnostics {
   readonly #context: CommandContext;
@@ -120,9 +128,8 @@ export class RuleDiagnostics {
     const missing = grants?.explain(from) ?? grants?.explain(to);
     if (!missing) return byRules;
     // Whether a missing grant for a name matters depends on the host that applies the rules.
-    const isWithinHost = Boolean(hosts.fromHost) && hosts.fromHost === hosts.toHost;
     const allowed =
-      (missing.blocksTraffic && !isWithinHost) || byRules?.allowed === false ? false : null;
+      (missing.blocksTraffic && !isWithinHost(hosts)) || byRules?.allowed === false ? false : null;
     const verdict = allowed === null ? 'unknown' : 'refused';
     return { allowed, lines: [`${verdict}: ${missing.reason}; ${missing.fix}`] };
   }
@@ -162,21 +169,26 @@ export class RuleDiagnostics {
     port: string,
     hosts: EndHosts,
   ): PolicyExplanationReply | null {
-    const { names, enforcement, faults } = this.#context;
+    const { names, enforcement, faults, grants } = this.#context;
     if (names === null) return null;
     // Report the result as unknown if a newer version of Weave Net has published a rule that this
     // version cannot parse. That rule might allow or block the connection.
     if (this.#context.source.hasUnparsableRules)
       return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
     if (enforcement.rules.length === 0) return null;
-    const evaluator = this.#createEvaluator();
     const [source, target] = [from, to].map((end) => this.#addressOf(end)) as [Ip, Ip];
+    // The target's host accepts its own names without a grant, but not those of other hosts.
+    const evaluator = this.#createEvaluator(
+      isWithinHost(hosts) ? [] : grants?.listUngrantedNames(source),
+    );
+    const identity = evaluator.identityAt(target);
+    const labels = [...identity.labels, ...(grants?.listUngrantedNames(target) ?? [])];
     const { number, protocol } = parsePort(port);
     if (number === null)
       return { allowed: null, lines: ['unknown: access rules need a port number, not a name'] };
     const attempt = { from: source, protocol, port: number };
     const { rules, allowing, isAllowed, isPublished } = evaluator.evaluate(
-      evaluator.identityAt(target),
+      { ...identity, labels },
       attempt,
     );
     const asQuery = isAllowed ? null : this.#explainDnsQuery({ ...attempt, to: target }, hosts);
@@ -259,9 +271,15 @@ export class RuleDiagnostics {
     );
   }
 
-  /** Creates an evaluator that predicts how each target's own host applies the rules. */
-  #createEvaluator(): RuleEvaluator {
+  /**
+   * Creates an evaluator that predicts how each target's own host applies the rules.
+   * @param ignoredSources The names that match no source.
+   */
+  #createEvaluator(ignoredSources: readonly string[] = []): RuleEvaluator {
     const { names, rules } = this.#context.enforcement;
-    return names.createEvaluator(rules, 'predict');
+    const effective = rules.map((rule) =>
+      ignoredSources.includes(rule.from) ? { ...rule, from: DENY_ALL_SOURCE_KEYWORD } : rule,
+    );
+    return names.createEvaluator(effective, 'predict');
   }
 }

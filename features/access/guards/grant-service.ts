@@ -220,6 +220,12 @@ export class GrantService {
     );
   }
 
+  /** Returns the names of an address that only its own host accepts, for lack of a grant. */
+  listUngrantedNames(address: Ip): string[] {
+    const workers = [...this.#authority.members.grants.byWorker.keys()];
+    return this.#listUngranted(workers).flatMap((it) => (it.address === address ? it.subject : []));
+  }
+
   /** Explains why the workload with this name or address is refused, or returns null. */
   explain(nameOrAddress: string): { reason: string; fix: string; blocksTraffic: boolean } | null {
     const missing = this.#listUngranted([...this.#authority.members.grants.byWorker.keys()]).find(
@@ -234,7 +240,7 @@ export class GrantService {
       reason: `${this.#nameOf(host)} has no grant for ${subject}`,
       fix: this.#advise(host, [subject]),
       blocksTraffic: this.#groups
-        .filter((group) => !localOnly.includes(group.subject))
+        .filter((group) => !localOnly.some((each) => each === group.subject))
         .some((group) => isRefused(group, host, parseIpOrNull(address ?? ''))),
     };
   }

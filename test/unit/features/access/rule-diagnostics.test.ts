@@ -6,7 +6,7 @@ import { DnsNameTable } from '../../../../dns/name-table.ts';
 import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
 import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.ts';
 import { toNameEntry } from '../../../../features/access/names/target-record-trust.ts';
-import { parseRule } from '../../../../features/access/rules/rule.ts';
+import { type AllowRule, parseRule } from '../../../../features/access/rules/rule.ts';
 import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
 import { accessStateSchema } from '../../../../features/access/state.ts';
 import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
@@ -76,4 +76,35 @@ test("another DNS server is explained as closed to other hosts' clients without 
   assert.match(`${explainQuery(1, '10.32.0.2', '10.32.0.5', '53')?.lines}`, /^allowed by the rule/);
   assert.equal(explainQuery(1, '10.32.0.7', '10.32.0.5', '53')?.allowed, true, 'a local workload');
   assert.equal(explainQuery(2, '10.32.0.1', '10.32.0.5', '53')?.allowed, null, 'on another host');
+});
+
+/** Explains a connection from `web`, which this host runs, to `db`, whose record it ignores. */
+function isAllowedWithoutGrants(rules: [string, string][], toHost: number) {
+  const web = '10.32.0.1';
+  const tracker = new RuleNameTracker(rulesContext({ store: createStore() }));
+  const resolve = (rule: AllowRule) =>
+    rule.from === 'web' ? { ...rule, from: `${web}/32` } : rule;
+  const names = {
+    createEvaluator: (all: readonly AllowRule[]) =>
+      tracker.createEvaluator(all.map(resolve), 'predict'),
+  };
+  const grants = {
+    listUngrantedNames: (address: string) => [address === web ? 'web' : 'db'],
+    explain: () => ({ reason: 'no grant', fix: '', blocksTraffic: false }),
+  };
+  const enforcement = { names, rules: rules.map((rule) => parseRule(...rule)) };
+  const [from, to] = [1, toHost].map((peer) => formatPeerName(peer as PeerName));
+  return new RuleDiagnostics(rulesContext({ enforcement, grants })).explain(
+    web,
+    '10.32.0.5',
+    '80',
+    { fromHost: from, toHost: to },
+  )?.allowed;
+}
+
+test('a name without its grant matches rules on its own host, and on no other', () => {
+  assert.equal(isAllowedWithoutGrants([['web', '10.32.0.5']], 2), false);
+  assert.notEqual(isAllowedWithoutGrants([['web', '10.32.0.5']], 1), false);
+  assert.equal(isAllowedWithoutGrants([['nobody', 'db']], 2), false);
+  assert.notEqual(isAllowedWithoutGrants([['any', 'db']], 2), false);
 });
