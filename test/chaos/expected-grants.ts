@@ -87,3 +87,11 @@ export function endWithdrawals(
 /** Returns the names that a host runs without the grant that they need. */
 export const listMissingGrants = (model: Model, host: Host): string[] =>
   listRunningNames(model, host).filter((name) => lacksGrant(model, host, name, host));
+
+/** Returns whether a host lacks the grant for a stopped VM's name, which a rule keeps reserved. */
+export const reservesUngrantedName = (model: Model, host: Host): boolean =>
+  workloadsOn(model, host)
+    .filter(({ kind, isRunning }) => kind === 'vm' && !isRunning)
+    .flatMap(({ names }) => names)
+    .filter((name) => host.ruleSet.rules.some(({ to }) => to === name))
+    .some((name) => lacksGrant(model, host, name, host));

@@ -1,6 +1,6 @@
 /** Derives from the model which codes `weave status` and `weave doctor` must and may report. */
 import { LANS, subnetOf } from './environment.ts';
-import { listMissingGrants } from './expected-grants.ts';
+import { listMissingGrants, reservesUngrantedName } from './expected-grants.ts';
 import { expectInternet, expectPublication } from './expected-traffic.ts';
 import type { Limit } from './limits.ts';
 import {
@@ -168,7 +168,8 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
     // `listProblems` has the hosts that must report a missing grant. Others may have seen it too.
     [
       'grantMissing',
-      all.some((other) => listMissingGrants(model, other).length > 0),
+      all.some((other) => listMissingGrants(model, other).length > 0) ||
+        reservesUngrantedName(model, host),
       ['grant-missing'],
     ],
     ['renumbered', host.hasRejoined, ['renumbered']],
