@@ -247,6 +247,11 @@ test('what is installed is what runs', async (t) => {
       echo 'password-file: /root/password' >> ${SETTINGS}
       systemd-run node ${CLONE}/dist/router/main.js --take-over`);
     await waitFor('the take-over', DEADLINE_MS, async () => (await report()).Version === VERSION);
+    await waitFor(
+      'the end of the service',
+      DEADLINE_MS,
+      async () => !(await unitState()).startsWith('deactivating'),
+    );
     assert.equal(await unitState(), 'inactive enabled');
     const [invalid, outside] = await problems();
     assert.deepEqual([outside?.code, outside?.fix?.command], ['outside-service', null]);
