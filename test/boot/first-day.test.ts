@@ -123,7 +123,11 @@ test('the first day with a home machine and a rented server', async (t) => {
   const purge = async (): Promise<void> => {
     for (const [index, machine] of machines.entries()) {
       await type(machine, 'npm stop -- --purge --yes');
-      assert.equal(await machine.ok(LIST_MACHINE_STATE), before[index]);
+      const lines = (await machine.ok(LIST_MACHINE_STATE)).split('\n');
+      const expected = before[index]?.split('\n');
+      // The whole lists are too long for Node to show where they differ.
+      assert.deepEqual([...new Set(lines).symmetricDifference(new Set(expected))], []);
+      assert.deepEqual(lines, expected);
     }
   };
 
