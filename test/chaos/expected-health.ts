@@ -10,6 +10,7 @@ import {
   type Model,
   mayHaveExpired,
   members,
+  namesIn,
   type Rule,
   reachableFrom,
   workloadsOn,
@@ -171,6 +172,13 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
       all.some((other) => listMissingGrants(model, other).length > 0) ||
         reservesUngrantedName(model, host),
       ['grant-missing'],
+    ],
+    [
+      'grantMissing',
+      all.some((other) =>
+        listMissingGrants(model, other).some((name) => namesIn(rules).includes(name)),
+      ),
+      ['rule-unmatched'],
     ],
     ['renumbered', host.hasRejoined, ['renumbered']],
     ['nameChanged', all.some(({ formerNames }) => formerNames.length > 0), ['rule-name-kept']],
