@@ -2,7 +2,6 @@
 import type { PortSpec } from '../lib/api/network-policy-endpoints.ts';
 import type { PublicationReport, RouterStatusReport } from '../lib/api/status-report.ts';
 import { formatHostLabel, type ResolvedEndpoint } from '../lib/health/find-endpoint.ts';
-import { listLiveRecords } from '../lib/health/list-workloads.ts';
 
 interface Flow {
   readonly source: ResolvedEndpoint;
@@ -19,15 +18,10 @@ export function describeClosedPort({ source, destination, port, report }: Flow):
   const [number, protocol] = [port.number ?? 0, port.protocol.toLowerCase()];
   const covers = (range: { protocol: string }, first: number, last: number): boolean =>
     range.protocol === protocol && first <= number && number <= last;
-  const isTarget = ({ target, workload }: PublicationReport): boolean =>
+  const isTarget = ({ target, workload, workloadAddress }: PublicationReport): boolean =>
     workload === undefined
       ? target === host
-      : listLiveRecords(report.dns).some(
-          ({ origin, address, hostname }) =>
-            origin === target &&
-            address === destination.address &&
-            hostname.toLowerCase() === `${workload}.${report.dns?.domain}`.toLowerCase(),
-        );
+      : destination.address !== null && workloadAddress === destination.address;
 
   const publication = report.publications?.find(
     (each) =>

@@ -5,6 +5,7 @@ import { formatPeerName } from '../../lib/core/peer-name.ts';
 import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { type MemberContext, nameOf, publicAddressOf } from './context.ts';
+import { findWorkloadAddress } from './end-addresses.ts';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
 import { formatPortRange, formatPorts, type Publication } from './publication.ts';
 import { MAX_UDP_FLOWS } from './target-rules.ts';
@@ -38,7 +39,10 @@ export function toReport(
     ...server.ports,
     target: formatPeerName(target.host),
     targetPort: target.ports.first,
-    ...(target.workload !== undefined && { workload: target.workload }),
+    ...(target.workload !== undefined && {
+      workload: target.workload,
+      workloadAddress: findWorkloadAddress(context, target, 'lookUpWithHidden'),
+    }),
     verdict: describeVerdict(publication, verdict, context),
   };
 }

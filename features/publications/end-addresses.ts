@@ -8,9 +8,16 @@ import { isVmId } from '../../workloads/vms/vm-registry.ts';
 import type { ListContext, MemberContext } from './context.ts';
 import type { Publication, PublicationEnd } from './publication.ts';
 
+/** `lookUpWithHidden` also finds a name without its grant, which only its own host accepts. */
+type LookUpMethod = 'lookUp' | 'lookUpWithHidden';
+
 /** Returns the A records of a name. */
-export function lookUpName({ names }: ListContext, name: string): DnsNameEntry[] {
-  const entries = names?.table.lookUp(`${name}.${names.domain}`) ?? [];
+export function lookUpName(
+  { names }: ListContext,
+  name: string,
+  method: LookUpMethod = 'lookUp',
+): DnsNameEntry[] {
+  const entries = names?.table[method](`${name}.${names.domain}`) ?? [];
   return [...entries].filter(({ type }) => type === 'A');
 }
 
@@ -21,10 +28,14 @@ export const isContainerEntry = (entry: DnsNameEntry): boolean =>
   !isVmId(entry.containerId);
 
 /** Returns the address of an end's container, if it runs in one of this host's subnets. */
-export function findWorkloadAddress(context: ListContext, end: PublicationEnd): Ip | null {
+export function findWorkloadAddress(
+  context: ListContext,
+  end: PublicationEnd,
+  method?: LookUpMethod,
+): Ip | null {
   if (end.workload === undefined) return null;
   const subnets = context.host.exposedCidrs();
-  const addresses = lookUpName(context, end.workload)
+  const addresses = lookUpName(context, end.workload, method)
     .filter((entry) => entry.origin === end.host && isContainerEntry(entry))
     .map(({ data }) => parseIp(data))
     .filter((address) => subnets.some((subnet) => cidrContains(subnet, address)));

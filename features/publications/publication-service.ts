@@ -140,6 +140,11 @@ export class PublicationService {
     return this.#listHostListeners().filter((each) => isOnPorts(each, target.ports));
   }
 
+  /** Returns whether one of those publications leads to a container that has no carrier. */
+  lacksCarrier(publication: Publication): boolean {
+    return this.#workloads.lacksCarrier(publication);
+  }
+
   readCounters(): CounterReader {
     const { nft, netns } = this.#context.hostDeps;
     const read = (family: Family) =>
@@ -331,12 +336,13 @@ export class PublicationService {
   #listAddressesOf(end: PublicationEnd): Ip[] {
     const { host, hostDeps, localPeer } = this.#context;
     const { ip, netns } = hostDeps;
-    if (end.host !== localPeer || end.workload !== undefined)
-      return FAMILIES.flatMap((family) => this.addresses.find(end, family) ?? []);
+    // These outlast `weave hide`, so that they are already guarded when they return to the bridge.
+    const known = FAMILIES.flatMap((family) => this.addresses.find(end, family) ?? []);
+    if (end.host !== localPeer || end.workload !== undefined) return known;
     const cidrs = [
       ...host.routes.exposedCidrs(),
       ...ip.links(netns.host).flatMap((it) => it.addresses),
     ];
-    return [...new Set(cidrs.map(({ address }) => address))];
+    return [...new Set([...cidrs.map(({ address }) => address), ...known])];
   }
 }

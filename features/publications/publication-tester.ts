@@ -149,8 +149,11 @@ export class PublicationTester {
       access: this.#judgeAccess(publication),
       listener: classifyListeners(this.#service.listListeners(publication), address),
       probe: counts?.probe ?? null,
+      // A silent UDP probe cannot show that a container is disconnected.
       delivered: target.workload
-        ? null
+        ? this.#service.lacksCarrier(publication)
+          ? { program: false, container: false }
+          : null
         : { program: hasGrown('program'), container: hasGrown('container') },
       hasOverflowed: nowMs - history.lastOverflowMs < OVERFLOW_MS,
     });

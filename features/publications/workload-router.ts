@@ -15,8 +15,8 @@ export type WorkloadTargets = Readonly<Record<Family, readonly Served[]>>;
 
 export class WorkloadRouter {
   readonly #context: MemberContext;
-  /** The namespace of each publication whose routes are installed, by text. */
-  #routed: ReadonlyMap<string, string> = new Map();
+  /** The container of each publication whose routes are installed, by text. */
+  #routed: ReadonlyMap<string, AttachedWorkload> = new Map();
   #mayHaveRoutes: boolean;
 
   /** @param mayHaveRoutes Whether the previous run may have left routes in a container. */
@@ -30,14 +30,23 @@ export class WorkloadRouter {
   }
 
   listListeners({ text, target }: Publication): Listener[] {
-    const path = this.#routed.get(text);
+    const path = this.#routed.get(text)?.netnsPath;
     return (path && this.#inside(path, (netns) => readListeners(netns, [target.ports]))) || [];
+  }
+
+  /** Returns whether a publication's container has no carrier, as when its bridge port is down. */
+  lacksCarrier({ text }: Publication): boolean {
+    const workload = this.#routed.get(text);
+    if (workload === undefined) return false;
+    const hasCarrier = (netns: NetnsHandle): boolean =>
+      withNetlink(netns, (netlink) => netlink.link(workload.interfaceName).hasCarrier);
+    return this.#inside(workload.netnsPath, hasCarrier) === false;
   }
 
   /** Gives each container the routes of its publications, and removes all others. */
   async sync(plans: readonly FamilyPlan[], targets: WorkloadTargets): Promise<void> {
     if (targets[4].length === 0 && !this.#mayHaveRoutes) return;
-    const routed = new Map<string, string>();
+    const routed = new Map<string, AttachedWorkload>();
     const attachments = await this.#context.host.attachments();
     const select = ({ cidrs }: AttachedWorkload, family: Family): Served[] =>
       targets[family].filter(({ to }) => cidrs.some((cidr) => parseCidr(cidr).address === to));
@@ -52,7 +61,7 @@ export class WorkloadRouter {
           const { index } = netlink.link(workload.interfaceName);
           const spec = compileWorkloadRouting(plans, index, (family) => select(workload, family));
           syncPolicyRouting(netlink, spec);
-          for (const { text } of select(workload, 4)) routed.set(text, path);
+          for (const { text } of select(workload, 4)) routed.set(text, workload);
         }),
       );
     }

@@ -565,6 +565,8 @@ export interface PublicationReport {
   readonly targetPort: number;
   /** The name of the target's container that has those ports. Absent if the host itself has them. */
   readonly workload?: string;
+  /** The IPv4 address that the target has chosen for that name, or null if none has it. */
+  readonly workloadAddress?: string | null;
   /** The result of the last test. */
   readonly verdict?: Problem;
 }

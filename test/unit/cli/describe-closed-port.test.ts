@@ -13,14 +13,11 @@ const PORT = {
   first: 8000,
   last: 8000,
 } as const;
-const record = (name: string, address: string) =>
-  ({ hostname: `${name}.weave.local.`, address, origin: 'home', tombstone: 0 }) as const;
 const report = fake<RouterStatusReport>({
   port: 6783,
   peers: [{ name: 'home', nickname: 'home' }],
-  dns: { domain: 'weave.local.', entries: [record('db', '10.32.0.5'), record('web', '10.32.0.6')] },
   publications: [
-    { ...PORT, to: 'db:80', targetPort: 80, workload: 'db' },
+    { ...PORT, to: 'db:80', targetPort: 80, workload: 'db', workloadAddress: '10.32.0.5' },
     { ...PORT, to: 'home:25', targetPort: 25 },
   ],
 });
