@@ -21,6 +21,7 @@ import {
   hasVpn,
   hostById,
   isAdmin,
+  isCut,
   keepClosed,
   listRunningNames,
   type Model,
@@ -189,6 +190,8 @@ export const GRANTS: Record<string, Operation> = {
   'change-trust': (model) =>
     withAdmin(model, members(model), (host, admin) => {
       if (isAdmin(host) || host.kind === 'short-lived') return [];
+      // A promoted worker has had two tokens, and the manual does not say whose grants remain.
+      if (host.isDemoted && host.hasTokenGrants) return [];
       const { id, name } = host;
       const hasFullGrant = isTrusted(host);
       return [
@@ -213,6 +216,9 @@ const NOT_WORKING = 6;
 /** The exit code of a removal that is stored, but that the server has not confirmed. */
 const FAILED = 1;
 
+/** A strict reverse path filter needs a sysctl (spec/behaviour/routes.md#exit-nodes). */
+export const canServeBehindExit = ({ rpFilter }: Host): boolean => rpFilter !== 1;
+
 export const formatPublicPort = ({ port, protocol }: Publication): string =>
   `${port}${protocol === 'udp' ? '/udp' : ''}`;
 
@@ -233,7 +239,7 @@ function publish(
   server: Host,
   target: OverlayEndpoint,
   protocol: Protocol,
-): Step {
+): Step[] {
   const [to = ''] = target.names;
   const publication = {
     server: server.id,
@@ -244,21 +250,27 @@ function publish(
   };
   const change = { publications: [...admin.ruleSet.publications, publication] };
   const hosts = model.hosts.map((host) => ({ ...host, ruleSet: { ...admin.ruleSet, ...change } }));
-  const works = expectPublication({ ...model, hosts }, publication).result === 'open';
+  const { result } = expectPublication({ ...model, hosts }, publication);
+  // The command tests the port over the target's own line (spec/behaviour/publish.md#the-test).
+  if (result === 'unspecified' || isCut(model, server, target.host)) return [];
+  const works = result === 'open';
   const ends = `${server.name}:${formatPublicPort(publication)} ${to}:${SERVICE_PORTS[protocol].split('/')[0]}`;
   const command = `weave publish ${ends}${works ? '' : `; test \\$? = ${NOT_WORKING}`}`;
-  return decide(model, admin, `${protocol} of ${target.id} on ${server.id}`, command, () => {
+  const step = decide(model, admin, `${protocol} of ${target.id} on ${server.id}`, command, () => {
     model.serial += 1;
     model.seenPublications.push(publication);
     return change;
   });
+  return [step];
 }
 
 export const PUBLICATIONS: Record<string, Operation> = {
   publish(model) {
     // An expiry would end a publication at a time that the model cannot predict.
     const hosts = members(model).filter(({ kind }) => kind !== 'short-lived');
-    const servers = hosts.filter((host) => host.siteKind === 'public' && !hasVpn(host));
+    const servers = hosts
+      .filter((host) => host.siteKind === 'public' && !hasVpn(host))
+      .filter((host) => host.exit === null || canServeBehindExit(host));
     return withAdmin(model, servers, (server, admin) =>
       listPublishable(model)
         .filter(({ host }) => host !== server && hosts.includes(host))
@@ -276,7 +288,7 @@ export const PUBLICATIONS: Record<string, Operation> = {
                   !listPublishedTargets(model, other).some(({ id }) => id === target.id),
               ),
             )
-            .map((protocol) => publish(model, admin, server, target, protocol)),
+            .flatMap((protocol) => publish(model, admin, server, target, protocol)),
         ),
     );
   },

@@ -1,16 +1,17 @@
 /** Derives from the model which codes `weave status` and `weave doctor` must and may report. */
 import { LANS, subnetOf } from './environment.ts';
-import { listMissingGrants, reservesUngrantedName } from './expected-grants.ts';
-import { expectInternet, expectPublication } from './expected-traffic.ts';
+import { isNameRefused, listMissingGrants, reservesUngrantedName } from './expected-grants.ts';
+import { expectInternet, expectPublication, listPublishedTargets } from './expected-traffic.ts';
 import type { Limit } from './limits.ts';
 import {
   type Host,
   hostById,
   isAdmin,
+  listRunningNames,
   type Model,
   mayHaveExpired,
   members,
-  namesIn,
+  type Publication,
   type Rule,
   reachableFrom,
   workloadsOn,
@@ -44,12 +45,17 @@ const problem = (description: string, ...codes: string[]): ExpectedProblem => ({
   codes,
 });
 
-/** Lists the publications that don't work. Both of their hosts and the admins report them. */
+/** Lists the publications whose problems a host reports. Both of their hosts and the admins do. */
+const listReportedPublications = (host: Host): Publication[] =>
+  host.ruleSet.publications.filter(
+    (each) => isAdmin(host) || [each.server, each.host].includes(host.id),
+  );
+
+/** Lists the publications that don't work. */
 function listPublicationProblems(model: Model, host: Host): ExpectedProblem[] {
   const reachable = reachableFrom(model, host, true).map(({ id }) => id);
-  return host.ruleSet.publications.flatMap((publication) => {
+  return listReportedPublications(host).flatMap((publication) => {
     const ends = [publication.server, publication.host];
-    if (!isAdmin(host) && !ends.includes(host.id)) return [];
     const name = `the publication of port ${publication.port}`;
     if (!ends.every((id) => reachable.includes(id))) {
       return problem(`a host of ${name} is unreachable`, 'publication-failed');
@@ -149,6 +155,32 @@ function listAbsenceTolerances(model: Model, host: Host): Tolerance[] {
   ];
 }
 
+/** Lists what a host may report about the publications that may work or not. */
+function listPublicationTolerances(model: Model, host: Host): Tolerance[] {
+  const reachable = reachableFrom(model, host).map(({ id }) => id);
+  return listReportedPublications(host).flatMap((publication): Tolerance[] => {
+    const expected = expectPublication(model, publication);
+    const isAbsent = [publication.server, publication.host].some((id) => !reachable.includes(id));
+    const limit = expected.result === 'unspecified' ? expected.limit : null;
+    const hasReplicas = listPublishedTargets(model, publication).length > 1;
+    return [
+      ['hostAbsent', isAbsent, ['publication-failed']],
+      [limit ?? 'hostAbsent', limit !== null, ['publication-failed']],
+      [
+        'publishedReplica',
+        hasReplicas && expected.result !== 'open',
+        ['publication-failed', 'publication-restricted'],
+      ],
+    ];
+  });
+}
+
+/** Returns whether a host ignores a rule's target on every member that runs it. */
+function isTargetUntrusted(model: Model, host: Host, { to }: Rule): boolean {
+  const owners = members(model).filter((owner) => listRunningNames(model, owner).includes(to));
+  return owners.length > 0 && owners.every((owner) => isNameRefused(model, owner, to, host));
+}
+
 export function listTolerances(model: Model, host: Host): Tolerance[] {
   const all = [host, ...members(model)];
   const { rules } = host.ruleSet;
@@ -157,6 +189,7 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
   );
   return [
     ...listAbsenceTolerances(model, host),
+    ...listPublicationTolerances(model, host),
     ['udpBlocked', all.some(({ isUdpBlocked }) => isUdpBlocked), ['over-tcp', 'no-datagrams']],
     ['badLink', model.mayHaveLostProbes, ['poor-link']],
     [
@@ -174,10 +207,8 @@ export function listTolerances(model: Model, host: Host): Tolerance[] {
       ['grant-missing'],
     ],
     [
-      'grantMissing',
-      all.some((other) =>
-        listMissingGrants(model, other).some((name) => namesIn(rules).includes(name)),
-      ),
+      'untrustedTarget',
+      rules.some((rule) => isTargetUntrusted(model, host, rule)),
       ['rule-unmatched'],
     ],
     ['renumbered', host.hasRejoined, ['renumbered']],

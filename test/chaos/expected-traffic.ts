@@ -136,12 +136,10 @@ const listAcceptedNames = (model: Model, { kind, host, names }: OverlayEndpoint,
 
 /** Returns whether the host `judge` exchanges frames with a machine, which may have lost a grant. */
 function expectGrants(model: Model, { id, host }: OverlayEndpoint, judge: Host): Expectation {
-  const isWithdrawn = model.workloads
-    .find((workload) => workload.id === id)
-    ?.withdrawn?.some(
-      (each) => each.judge === judge.id && isNameRefused(model, host, each.name, judge),
-    );
-  if (!isWithdrawn) return OPEN;
+  const { withdrawn = [] } = model.workloads.find((workload) => workload.id === id) ?? {};
+  const lost = withdrawn.filter(({ name }) => isNameRefused(model, host, name, judge));
+  if (lost.length === 0) return OPEN;
+  if (lost.every((each) => each.judge !== judge.id)) return unspecified('joinedAfterWithdrawal');
   return model.environment.usesKernelPath
     ? unspecified('trustedSubnets')
     : broken(`${host.id} has lost the grant for ${id}`);
@@ -155,14 +153,23 @@ const expectFrames = (model: Model, from: OverlayEndpoint, to: OverlayEndpoint):
     expectGrants(model, to, from.host),
   );
 
-/** Returns whether a port is published on `server`, which may then send only for public clients. */
-const isPublishedOn = (model: Model, server: Host, to: OverlayEndpoint, protocol: Protocol) =>
-  to.host.ruleSet.publications.some(
-    (each) =>
-      each.server === server.id &&
-      each.protocol === protocol &&
-      listPublishedTargets(model, each).some(({ id }) => id === to.id),
-  );
+/** Returns whether a port is closed to `sender`, which may send to it only for public clients. */
+function expectUnpublished(
+  model: Model,
+  sender: Host,
+  to: OverlayEndpoint,
+  protocol: Protocol,
+): Expectation {
+  const candidates = to.host.ruleSet.publications
+    .filter((each) => each.server === sender.id && each.protocol === protocol)
+    .map((each) => listPublishedTargets(model, each))
+    .filter((targets) => targets.some(({ id }) => id === to.id));
+  if (candidates.length === 0) return OPEN;
+  if (model.environment.usesKernelPath) return unspecified('trustedSubnets');
+  return candidates.every((targets) => targets.length > 1)
+    ? unspecified('publishedReplica')
+    : blocked('the server cannot reach its published port from a private address');
+}
 
 /** Applies the access rules and publications that the host `enforcer` knows. */
 function expectRules(
@@ -172,14 +179,11 @@ function expectRules(
   to: OverlayEndpoint | Printer,
   protocol: Protocol,
 ): Expectation {
-  if (
-    to.kind !== 'printer' &&
-    isPublishedOn(model, findSender(model, from, to.host), to, protocol)
-  ) {
-    return model.environment.usesKernelPath
-      ? unspecified('trustedSubnets')
-      : blocked('the server cannot reach its published port from a private address');
-  }
+  const byPublications =
+    to.kind === 'printer'
+      ? OPEN
+      : expectUnpublished(model, findSender(model, from, to.host), to, protocol);
+  if (byPublications.result !== 'open') return byPublications;
   // The name that a VM chooses for itself cannot be used as a source.
   const sources =
     from.kind === 'printer'
@@ -388,10 +392,13 @@ export function expectPublishedTarget(
   const isAdmitted =
     rules.every(({ protocol }) => protocol !== publication.protocol) ||
     rules.some((rule) => rule.from === 'any' && covers(rule, publication.protocol));
+  const { name } = publication;
   return all(
-    [server, target.host].every((host) => hasPublication(host, publication))
-      ? OPEN
-      : blocked('the port is not published'),
+    hasPublication(server, publication) ? OPEN : blocked('the port is not published'),
+    hasPublication(target.host, publication) ? OPEN : unspecified('removalUnconfirmed'),
+    name !== null && isNameRefused(model, target.host, name, server)
+      ? broken(`the server ignores the name ${name}`)
+      : OPEN,
     isAdmitted ? OPEN : blocked('no rule admits its clients'),
     isCutOff(model, target) ? broken('a bridge port is down') : OPEN,
     expectLink(model, server, target.host),
@@ -405,7 +412,9 @@ export function expectPublication(model: Model, publication: Publication): Expec
     model,
     publication,
   ).map((target) => expectPublishedTarget(model, publication, target));
-  return any(first, ...others);
+  return others.every((other) => 'why' in other === 'why' in first)
+    ? all(first, ...others)
+    : unspecified('publishedReplica');
 }
 
 /** Returns the machines at which traffic from or to an endpoint enters or leaves the overlay. */

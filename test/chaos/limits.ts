@@ -42,6 +42,10 @@ export const LIMITS = {
   removalUnproven: ['spec/behaviour/threat-model.md', 'gets no signed proof of its removal'],
   mayBeCutOff: ['spec/behaviour/hosts.md', 'has lost all of several ephemeral hosts says so'],
   grantMissing: ['docs/reference/problems.md', 'or an address without a grant, and is refused.'],
+  untrustedTarget: ['docs/reference/problems.md', 'has never been seen or is not trusted'],
+  joinedAfterWithdrawal: ['spec/behaviour/access.md', 'but may still pass the frames'],
+  publishedReplica: ['spec/behaviour/publish.md', 'only one of them is the target'],
+  removalUnconfirmed: ['spec/behaviour/publish.md', 'may forward the port until it learns of it'],
   diskFull: ['workloads/README.md', 'If the disk is full or read-only, allocation fails'],
 } as const;
 

@@ -256,7 +256,7 @@ export const withoutPublications = (ruleSet: RuleSet, ended: readonly Publicatio
 const hasPair = (pairs: Model['cuts'], a: Host, b: Host): boolean =>
   pairs.some((pair) => pair.includes(a.id) && pair.includes(b.id));
 
-const isCut = (model: Model, a: Host, b: Host): boolean => hasPair(model.cuts, a, b);
+export const isCut = (model: Model, a: Host, b: Host): boolean => hasPair(model.cuts, a, b);
 
 /** Returns whether the underlay lets one host open a connection to another. */
 export const canDial = (model: Model, from: Host, to: Host): boolean =>

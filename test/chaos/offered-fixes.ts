@@ -98,6 +98,12 @@ export function readAdvice(
   );
 }
 
+/** Splits a grant of several names, because each step of the model grants one. */
+export function splitGrant<Fix extends OfferedFix>(fix: Fix): Fix[] {
+  const [, prefix, names] = /^(weave grant [^-\s]\S*) (.+)$/.exec(fix.command) ?? [];
+  return names?.split(' ').map((name) => ({ ...fix, command: `${prefix} ${name}` })) ?? [fix];
+}
+
 export type StepName = Pick<StepReference, 'operation' | 'title'>;
 
 const named = (operation: string, title: string): StepName => ({ operation, title });
@@ -190,7 +196,7 @@ export class FixCollector {
     const advice = await Promise.all(
       hosts.map(async (host, index) => {
         const problems = await this.#listProblems(host, index === turn % hosts.length);
-        return problems.flatMap((problem) => readAdvice(model, host, problem));
+        return problems.flatMap((problem) => readAdvice(model, host, problem)).flatMap(splitGrant);
       }),
     );
     for (const fix of advice.flat()) this.#offered.add(keyOf(fix));

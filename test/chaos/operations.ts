@@ -2,7 +2,13 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
-import { GRANTS, PUBLICATIONS, RULES, unpublishCommand } from './access-operations.ts';
+import {
+  canServeBehindExit,
+  GRANTS,
+  PUBLICATIONS,
+  RULES,
+  unpublishCommand,
+} from './access-operations.ts';
 import {
   gatewayOf,
   isHome,
@@ -149,7 +155,8 @@ function rotatePassword(model: Model, admin: Host): void {
   for (const token of model.tokens) token.isValid = false;
   model.hasFounderToken = false;
   for (const other of members(model).filter((host) => host !== admin && isAdmin(host))) {
-    Object.assign(other, { role: 'worker', isDemoted: true });
+    // An entry for `*` takes the place of the former admin flag (spec/protocol.md 5).
+    Object.assign(other, { role: 'worker', isDemoted: !other.hasFullGrant });
   }
 }
 
@@ -166,8 +173,6 @@ const ADMIN = {
   kind: 'permanent',
   mayOwnLargeRange: true,
   isDemoted: false,
-  hasFullGrant: false,
-  hasTokenGrants: false,
 } as const;
 
 /** Returns whether the other members can stay connected and in control without a host. */
@@ -289,8 +294,8 @@ const MEMBERSHIP: Record<string, Operation> = {
             Object.assign(host, {
               role,
               mayOwnLargeRange,
-              isDemoted,
-              hasFullGrant,
+              // The replacement of a former admin inherits only its grant.
+              hasFullGrant: hasFullGrant || isDemoted,
               hasTokenGrants,
             });
           },
@@ -368,7 +373,7 @@ const INTERRUPTIONS = [0.5, 1, 1.5, 2];
 function handOver(model: Model, host: Host, former: Host): void {
   rotatePassword(model, former);
   Object.assign(host, { ...ADMIN, router: 'running' });
-  former.role = 'worker';
+  Object.assign(former, { role: 'worker', hasFullGrant: false, hasTokenGrants: false });
   const { ruleSet } = former;
   const names = listRunningNames(model, former).filter((name) =>
     namesIn(ruleSet.rules).includes(name),
@@ -385,6 +390,8 @@ function handOver(model: Model, host: Host, former: Host): void {
 /** Lists the ways in which a new host or a worker takes the network over from its only admin. */
 function listHandOvers(model: Model, host: Host, admin: Host): Step[] {
   if (members(model).filter(isAdmin).length > 1 || !canDial(model, host, admin)) return [];
+  // The manual does not say whether a host runs the name that it reserves for a stopped VM.
+  if (workloadsOn(model, admin).some((vm) => !vm.isRunning && isProtected(vm, admin))) return [];
   const isNew = !isMember(host);
   const name = isNew ? `${host.id}-${model.serial}` : host.name;
   const options = isNew ? ` --nickname ${name}${launchOptions(model)}` : '';
@@ -969,6 +976,11 @@ const EXIT_NODES: Record<string, Operation> = {
     hostsIfHealthy(model).flatMap((host) =>
       members(model)
         .filter(({ offersExit }) => offersExit && !host.offersExit && !hasVpn(host))
+        .filter(
+          () =>
+            canServeBehindExit(host) ||
+            host.ruleSet.publications.every(({ server }) => server !== host.id),
+        )
         .map((exit) => ({
           title: `${host.id} through ${exit.id}`,
           commands: [

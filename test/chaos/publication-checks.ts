@@ -59,6 +59,21 @@ function checkPort(sandbox: Sandbox, model: Model, publication: Publication): Ch
 export const listPublishedPortChecks = (sandbox: Sandbox, model: Model): Check[] =>
   model.seenPublications.map((publication) => checkPort(sandbox, model, publication));
 
+/**
+ * Lets clients use the working ports after each failure of a check. A target that cannot test its
+ * port over its own line waits for a real client (spec/behaviour/publish.md#the-test).
+ */
+export const withClients =
+  (sandbox: Sandbox, model: Model, check: Check): Check =>
+  async () => {
+    const violations = await check();
+    const open = (violations.length > 0 ? model.seenPublications : []).filter(
+      (each) => expectPublication(model, each).result === 'open',
+    );
+    await Promise.all(open.map((each) => checkPort(sandbox, model, each)()));
+    return violations;
+  };
+
 /** Checks that `weave trace`, on any member, tells whether one of the publications works. */
 export function checkPublicationTrace(sandbox: Sandbox, model: Model, random: Random): Check[] {
   if (!isWhole(model)) return [];

@@ -25,7 +25,11 @@ import {
   listDirectPathChecks,
   listPrivateProbeChecks,
 } from './outage-checks.ts';
-import { checkPublicationTrace, listPublishedPortChecks } from './publication-checks.ts';
+import {
+  checkPublicationTrace,
+  listPublishedPortChecks,
+  withClients,
+} from './publication-checks.ts';
 import { createRandom } from './random.ts';
 import { mayInterruptLinks, recoveryLimitMs, type Timer, timersOf } from './recovery.ts';
 import { Sandbox } from './sandbox.ts';
@@ -201,8 +205,12 @@ class ScenarioRun {
     const mayAwaitIdleLink =
       timers.includes('pathTimeout') && members(this.#model).some(({ isPowered }) => !isPowered);
     const limitMs = ({ kind, detail }: Violation): number => {
-      // Status shows the result of a publication's last test.
-      if (/^status-/.test(kind) && /^.*publication-/.test(detail)) {
+      // Status shows the result of a publication's last test, and every host's summary covers it.
+      const isAboutPublication =
+        kind === 'status-contradicts-json'
+          ? this.#model.hosts.some(({ ruleSet }) => ruleSet.publications.length > 0)
+          : /^status-/.test(kind) && /^.*publication-/.test(detail);
+      if (isAboutPublication) {
         return recoveryLimitMs(['publicationTest', ...timers]);
       }
       // Another VPN recovers from a changed path only with its next handshake.
@@ -318,7 +326,7 @@ class ScenarioRun {
           ...checkPublicationTrace(sandbox, model, random),
           ...listPrivateProbeChecks(sandbox, model),
           ...justReset.map((host) => checkLeftovers(sandbox, host)),
-        ];
+        ].map((check) => withClients(sandbox, model, check));
       },
     ];
   }

@@ -6,8 +6,10 @@ import { createModel as createCluster } from '../../chaos/cluster/model.ts';
 import { createSites } from '../../chaos/environment.ts';
 import { listMissingGrants } from '../../chaos/expected-grants.ts';
 import { expectHealth } from '../../chaos/expected-health.ts';
+import { expectPublication } from '../../chaos/expected-traffic.ts';
 import { findStep } from '../../chaos/generator.ts';
 import { createModel, gossip, hostById, type Model } from '../../chaos/model.ts';
+import { splitGrant } from '../../chaos/offered-fixes.ts';
 import { foundNetwork } from '../../chaos/operations.ts';
 import { compareCodes, type ExpectedHealth, parseProblems } from '../../chaos/problem-codes.ts';
 import { mayInterruptLinks } from '../../chaos/recovery.ts';
@@ -85,6 +87,41 @@ test('a former admin lacks the grant for a name in a rule, unless it ran that na
     'attach w3 as api on host1',
   );
   assert.deepEqual(listMissingGrants(model, hostById(model, 'host1')), ['db']);
+});
+
+const JOIN_WITHOUT_GRANTS = 'join-without-grants host2 through host1 with a token of host1';
+
+test('a target that runs only without its grant may be reported as unmatched on other hosts', () => {
+  const model = modelAfter(
+    JOIN_WITHOUT_GRANTS,
+    'allow any db by host1',
+    'attach w1 as db on host2',
+  );
+  const judgeOn = (id: string, ...codes: string[]) =>
+    judge(expectHealth(model, hostById(model, id), 'status'), ...codes);
+  assert.deepEqual(judgeOn('host1', 'rule-unmatched'), []);
+  assert.deepEqual(judgeOn('host2', 'grant-missing', 'rule-unmatched'), ['status-false-alarm']);
+});
+
+test('a publication fails once its server ignores the name, and a replica leaves its target open', () => {
+  const resultAfter = (...lines: string[]) => {
+    const publish = ['attach w1 as web on host2', 'publish tcp of w1 on host1 by host1'];
+    const model = modelAfter(JOIN_WITHOUT_GRANTS, ...publish, ...lines);
+    return model.seenPublications.map((each) => expectPublication(model, each).result);
+  };
+  assert.deepEqual(resultAfter('attach w2 as web on host1'), ['broken']);
+  assert.deepEqual(resultAfter('attach w2 as web on host2'), ['open']);
+  assert.deepEqual(resultAfter('attach w2 as web on host2', 'set-port-down w2'), ['unspecified']);
+});
+
+test('advice to grant several names is split into the grants that the model has', () => {
+  const host = hostById(modelAfter(), 'host1');
+  const split = (command: string) => splitGrant({ host, command }).map((fix) => fix.command);
+  assert.deepEqual(split('weave grant host2 db web'), [
+    'weave grant host2 db',
+    'weave grant host2 web',
+  ]);
+  assert.deepEqual(split('weave grant --remove host2 db'), ['weave grant --remove host2 db']);
 });
 
 test('only the node that cannot reach the API server reports a failed watch', () => {
