@@ -37,8 +37,8 @@ export interface FamilyPlan {
   readonly guardedPorts: readonly Ports[];
   /** The proxies that listen on them. */
   readonly proxies: readonly Pick<Listener, 'protocol' | 'port'>[];
-  /** Whether this host's IPv4 Internet traffic is blocked, because its exit node cannot be used. */
-  readonly isExitBlocked: boolean;
+  /** Whether this host's IPv4 Internet traffic goes to an exit node, or is blocked for lack of it. */
+  readonly exit: 'none' | 'routed' | 'blocked';
   /** The servers of this host and its containers, each with its overlay address if known. */
   readonly servers: readonly { readonly host: PeerName; readonly address: Ip | null }[];
 }

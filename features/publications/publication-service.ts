@@ -35,7 +35,7 @@ import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.ts';
 import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.ts';
 import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.ts';
 import type { PublicationList } from './publication-list.ts';
-import { compileHostRouting, isExitBlocked } from './reply-routes.ts';
+import { compileHostRouting, readExitState } from './reply-routes.ts';
 import { buildServerChains, compileBootProtection } from './server-rules.ts';
 import { buildTargetChains, buildTargetSets } from './target-rules.ts';
 import { WorkloadRouter, type WorkloadTargets } from './workload-router.ts';
@@ -261,7 +261,10 @@ export class PublicationService {
       received: family === 6 && address === null ? [] : toHost.filter(hasFamily),
       guardedPorts: toHost.map(({ target }) => target.ports),
       proxies: listeners.filter(({ proxy }) => proxy !== null),
-      isExitBlocked: family === 4 && toHost.length > 0 && isExitBlocked(hostDeps.netns.host),
+      exit:
+        family === 4 && toHost.length + served.length > 0
+          ? readExitState(hostDeps.netns.host)
+          : 'none',
       servers: servers.map((end) => ({
         host: end.host,
         address: bridge?.up ? this.#findOnLink(end, family) : null,

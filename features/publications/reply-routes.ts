@@ -34,10 +34,14 @@ import type { Publication } from './publication.ts';
 const BY_MARK = EARLY_PRIORITIES.publications;
 const BY_ADDRESS = LATE_PRIORITIES.unmarkedReplies;
 
-/** Returns whether this host has the routing table of an exit node, but no route through it. */
-export function isExitBlocked(netns: NetnsHandle): boolean {
+/** The priority of the kernel's rule for the main table. */
+const MAIN_PRIORITY = 32_766;
+
+/** Returns what the routing table of an exit node does with this host's IPv4 Internet traffic. */
+export function readExitState(netns: NetnsHandle): FamilyPlan['exit'] {
   const routes = withNetlink(netns, (netlink) => netlink.routes(4, EXIT_ROUTING_TABLE));
-  return routes.length > 0 && routes.every(({ gateway }) => gateway === null);
+  if (routes.length === 0) return 'none';
+  return routes.some(({ gateway }) => gateway !== null) ? 'routed' : 'blocked';
 }
 
 /** Returns whether another program's routing rule keeps marked replies from their server's route. */
@@ -69,8 +73,24 @@ export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingS
     ),
     ...listFirstLookupRules(plan),
   ]);
+  rules.push(...plans.flatMap(listExitBypassRules));
   return toSpec(plans, receiving, rules, ({ bridge }) => bridge.index);
 }
+
+/**
+ * Lets the replies that a server forwards skip its own exit node. They have a mark for that, but the
+ * strict reverse path filter ignores marks, and would drop the clients' packets.
+ */
+const listExitBypassRules = ({ family, exit, served }: FamilyPlan): RoutingRule[] =>
+  (exit === 'none' ? [] : served).map(({ to, target: { ports } }) =>
+    createRoutingRule(family, {
+      priority: BY_ADDRESS,
+      table: PUBLICATION_ROUTING_TABLES[0],
+      source: toHostCidr(to),
+      sourcePorts: { first: ports.first, last: ports.last },
+      action: { goto: MAIN_PRIORITY },
+    }),
+  );
 
 /**
  * The kernel looks up a reply's route before nftables can mark the reply, and that lookup fails on
@@ -82,7 +102,7 @@ function listFirstLookupRules(plan: FamilyPlan): RoutingRule[] {
   if (address === null) return [];
   // A UDP socket that is bound to all addresses has no source address yet.
   const unbound = plan.family === 4 ? NO_SOURCE : ANY_ADDRESS[6];
-  const priority = plan.isExitBlocked ? BY_ADDRESS : LATE_PRIORITIES.afterMain;
+  const priority = plan.exit === 'blocked' ? BY_ADDRESS : LATE_PRIORITIES.afterMain;
   return plan.received.flatMap((each) => [
     createPortRule(plan, each, plan.family === 6 ? BY_ADDRESS : priority, toHostCidr(address)),
     ...(isUdp(each) ? [createPortRule(plan, each, priority, unbound)] : []),

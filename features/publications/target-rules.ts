@@ -91,7 +91,7 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
         `${protocol} dport ${DNS_PORT} ${isNew} ${toThisHost} ${fromClient} meta mark set ${MARKS.unredirectedDns}`,
     );
   // The routes that replies need while an exit node is blocked must not carry new connections.
-  const outbound = (plan.isExitBlocked ? listPorts(plan) : []).map(
+  const outbound = (plan.exit === 'blocked' ? listPorts(plan) : []).map(
     (ports) =>
       `meta iif 0 oifname "${bridge.name}" ct direction original ${ports.protocol} sport ${formatPortRange(ports)} ${ip} daddr != ${toSet(listNonClientNetworks(family, trusted))} ${drop('exit-leak')}`,
   );

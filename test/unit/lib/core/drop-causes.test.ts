@@ -38,7 +38,7 @@ function renderRules(): string[] {
   const ports = { protocol: 'udp', first: 53, last: 53 } as const;
   const end = { host: parsePeerName('02:00:00:00:00:01'), ports };
   const plan = fake<FamilyPlan>({
-    ...{ family: 4, bridge: { name: 'weave', index: 2 }, isExitBlocked: true },
+    ...{ family: 4, bridge: { name: 'weave', index: 2 }, exit: 'blocked' },
     ...{ ownAddresses: [cidr.address], address: cidr.address, guardedPorts: [ports] },
     ...{ internalNetworks: [cidr], attachedNetworks: [], proxies: [{ protocol: 'udp', port: 53 }] },
     received: [{ text: '', server: end, target: end }],
