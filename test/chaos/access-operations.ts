@@ -216,9 +216,6 @@ const NOT_WORKING = 6;
 /** The exit code of a removal that is stored, but that the server has not confirmed. */
 const FAILED = 1;
 
-/** A strict reverse path filter needs a sysctl (spec/behaviour/routes.md#exit-nodes). */
-export const canServeBehindExit = ({ rpFilter }: Host): boolean => rpFilter !== 1;
-
 export const formatPublicPort = ({ port, protocol }: Publication): string =>
   `${port}${protocol === 'udp' ? '/udp' : ''}`;
 
@@ -268,9 +265,7 @@ export const PUBLICATIONS: Record<string, Operation> = {
   publish(model) {
     // An expiry would end a publication at a time that the model cannot predict.
     const hosts = members(model).filter(({ kind }) => kind !== 'short-lived');
-    const servers = hosts
-      .filter((host) => host.siteKind === 'public' && !hasVpn(host))
-      .filter((host) => host.exit === null || canServeBehindExit(host));
+    const servers = hosts.filter((host) => host.siteKind === 'public' && !hasVpn(host));
     return withAdmin(model, servers, (server, admin) =>
       listPublishable(model)
         .filter(({ host }) => host !== server && hosts.includes(host))

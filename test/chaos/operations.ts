@@ -2,13 +2,7 @@
  * The operations and faults of the chaos test. Each one lists the steps that are possible in the
  * model's current state, and the generator picks one of them.
  */
-import {
-  canServeBehindExit,
-  GRANTS,
-  PUBLICATIONS,
-  RULES,
-  unpublishCommand,
-} from './access-operations.ts';
+import { GRANTS, PUBLICATIONS, RULES, unpublishCommand } from './access-operations.ts';
 import {
   gatewayOf,
   isHome,
@@ -976,11 +970,6 @@ const EXIT_NODES: Record<string, Operation> = {
     hostsIfHealthy(model).flatMap((host) =>
       members(model)
         .filter(({ offersExit }) => offersExit && !host.offersExit && !hasVpn(host))
-        .filter(
-          () =>
-            canServeBehindExit(host) ||
-            host.ruleSet.publications.every(({ server }) => server !== host.id),
-        )
         .map((exit) => ({
           title: `${host.id} through ${exit.id}`,
           commands: [

@@ -25,7 +25,6 @@ import {
   EXIT_ROUTING_TABLE,
   LAN_ROUTING_TABLE,
   NFT_TABLE,
-  PUBLICATION_NFT_TABLE,
 } from '../../../lib/api/host-resource-names.ts';
 import { isDockerBridge } from '../../../lib/core/containers.ts';
 import { readSockets, SocketState } from '../../../lib/core/io/socket-table.ts';
@@ -175,7 +174,7 @@ export function findStrictUplinks({ ip, sysctl, nft, netns }: HostDeps): Problem
     /^nat$/m.test(readTextOrNull('/proc/net/ip_tables_names') ?? '') ||
     nft
       .listChains(netns.host)
-      .filter(({ table }) => table === PUBLICATION_NFT_TABLE || !table.startsWith(NFT_TABLE))
+      .filter(({ table }) => !table.startsWith(NFT_TABLE))
       .some(({ hook }) => hook?.type === 'nat' && hook.number === PREROUTING);
   return uplinks
     .filter((device) => read(device, 'rp_filter') === 1 && read(device, 'src_valid_mark') === 0)
