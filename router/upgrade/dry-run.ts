@@ -10,7 +10,11 @@ import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { copyFileSync, mkdirSync, readFileSync, rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { DRY_RUN_DIRECTORY, StateFileName } from '../../lib/api/host-resource-names.ts';
+import {
+  DRY_RUN_DIRECTORY,
+  FLOW_FILE_SUFFIX,
+  StateFileName,
+} from '../../lib/api/host-resource-names.ts';
 import { createHttpTransport } from '../../lib/api/io/http-transport.ts';
 import { listStateFiles } from '../../lib/api/io/state-files.ts';
 import { RouterClient } from '../../lib/api/router-client.ts';
@@ -57,7 +61,8 @@ export async function dryRunRouter(options: DryRunOptions): Promise<string | nul
   const directory = `${options.dbPrefix}${DRY_RUN_DIRECTORY}`;
   const socketPath = `${options.socketPath}.dry-run`;
   const clean = (): void => {
-    for (const path of [directory, socketPath]) rmSync(path, { recursive: true, force: true });
+    for (const path of [directory, socketPath, socketPath + FLOW_FILE_SUFFIX])
+      rmSync(path, { recursive: true, force: true });
   };
   const dbPrefix = `${directory}/`;
   let router: ChildProcess | null = null;
