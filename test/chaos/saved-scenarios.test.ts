@@ -17,7 +17,7 @@ import { listSavedScenarios } from './scenario-file.ts';
 
 const TOOLS = ['nft', 'conntrack', ...NEIGHBOUR_PROGRAMS];
 /** The scenario that shows that the fixes of `weave doctor` are pasted at all. */
-const WITH_FIXES = 'broken-lans';
+const WITH_FIXES = 'exit-nodes-and-restarts';
 const [wanted = '*'] = process.argv.slice(2);
 
 for (const { path, scenario } of listSavedScenarios(wanted)) {
@@ -27,7 +27,7 @@ for (const { path, scenario } of listSavedScenarios(wanted)) {
     const result = await runScenario(scenario, { checkout: projectRoot });
     assert.ok(result.violations.length === 0, formatFailure(path, result));
     assert.deepEqual(result.steps, scenario.steps);
-    reportEvidence(`${path}: ${result.fixes.pasted} fixes`);
+    reportEvidence(`${path}: ${result.fixes.pasted} fixes were pasted`);
     if (path.includes(WITH_FIXES)) assert.ok(result.fixes.pasted > 0, 'no fix was pasted');
   });
 }
