@@ -85,7 +85,7 @@ const listExitBypassRules = ({ family, exit, served }: FamilyPlan): RoutingRule[
   (exit === 'none' ? [] : served).map(({ to, target: { ports } }) =>
     createRoutingRule(family, {
       priority: BY_ADDRESS,
-      table: PUBLICATION_ROUTING_TABLES[0],
+      table: PUBLICATION_ROUTING_TABLES[0] as number,
       source: toHostCidr(to),
       sourcePorts: { first: ports.first, last: ports.last },
       action: { goto: MAIN_PRIORITY },
