@@ -214,7 +214,7 @@ async function main(options: RunOptions): Promise<number> {
       `this command has no file in ${groups.join(', ')} with "${only}" in its path`,
     );
   }
-  // A gate records the content first, so that it notices an edit that follows the lint or the build.
+  // A gate records the content first, so that it notices an edit after the lint or the build.
   const checkout = mode === 'ci' || mode === 'verify' ? new Checkout(projectRoot) : null;
   if (checkout !== null) lint();
   setTestVariables(options);

@@ -171,8 +171,8 @@ export class WorkerGate {
   }
 
   /**
-   * Returns whether a published port is limited to public clients. The two tables arrive separately,
-   * and in between, the server could otherwise connect from its own address.
+   * Returns whether a published port is limited to public clients. The two tables arrive
+   * separately, and in between, the server could otherwise connect from its own address.
    */
   #isGuarded({ worker, to, protocol, port }: GateAttempt): boolean {
     return (this.#publishedPorts?.targets ?? [])

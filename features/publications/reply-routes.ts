@@ -78,8 +78,8 @@ export function compileHostRouting(plans: readonly FamilyPlan[]): PolicyRoutingS
 }
 
 /**
- * Lets the replies that a server forwards skip its own exit node. They have a mark for that, but the
- * strict reverse path filter ignores marks, and would drop the clients' packets.
+ * Lets the replies that a server forwards skip its own exit node. They have a mark for that, but
+ * the strict reverse path filter ignores marks, and would drop the clients' packets.
  */
 const listExitBypassRules = ({ family, exit, served }: FamilyPlan): RoutingRule[] =>
   (exit === 'none' ? [] : served).map(({ to, target: { ports } }) =>
