@@ -1,8 +1,6 @@
 /**
  * Compares mesh behaviour with the transcripts in `test/golden/mesh/`. A transcript lists every
  * message with its time, followed by each host's final status.
- *
- * @suite short
  */
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';

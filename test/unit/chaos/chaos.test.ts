@@ -1,4 +1,8 @@
-/** Tests the parts of the chaos test that need no hosts. */
+/**
+ * Tests the parts of the chaos test that need no hosts.
+ *
+ * @suite ci
+ */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';

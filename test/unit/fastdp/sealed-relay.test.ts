@@ -4,6 +4,8 @@
  *
  *   workload a ── [a] ── [relay] ── [b] ── [c]
  *                                    └── workload b
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Tests GSO frames that are sealed once and sent in pieces. The right answer is always the list of
  * segments that a NIC would have made of the frame.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,5 +1,7 @@
 /**
  * Tests that `weave rmpeer` is neither suggested nor allowed for a peer that may still be alive.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,6 +1,8 @@
 /**
  * Tests the mesh against an admitted peer that sends arbitrary messages. The peer may be
  * disconnected, but no message may cause an exception or stop the mesh from serving other peers.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

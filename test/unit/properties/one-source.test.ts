@@ -2,6 +2,8 @@
  * The "one source" property: what a command or report says equals what is enforced, published or
  * configured. It is checked for every view of the problems, and for every option in the router's
  * table.
+ *
+ * @suite ci
  */
 
 import assert from 'node:assert/strict';

@@ -4,6 +4,8 @@
  *
  * One host receives only the final records, in the order of publication. Another also receives
  * outdated and repeated records in any order, while it restarts and publishers come and go.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

@@ -1,4 +1,8 @@
-/** Runs small test files through the runner, to check that no kind of failure looks like a pass. */
+/**
+ * Runs small test files through the runner, to check that no kind of failure looks like a pass.
+ *
+ * @suite ci
+ */
 import assert from 'node:assert/strict';
 import {
   existsSync,

@@ -1,4 +1,8 @@
-/** Tests the bootstrap script that `npm start` and `npm test` run before anything is installed. */
+/**
+ * Tests the bootstrap script that `npm start` and `npm test` run before anything is installed.
+ *
+ * @suite ci
+ */
 
 import assert from 'node:assert/strict';
 import {

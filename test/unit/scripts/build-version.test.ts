@@ -2,6 +2,7 @@
  * Tests the versions that builds get, and how semver, dpkg and rpm order them.
  *
  * @tools git rpm
+ * @suite ci
  */
 
 import assert from 'node:assert/strict';

@@ -1,6 +1,8 @@
 /**
  * Tests when frames go through the flow queue, in both directions. A bulk sender keeps a constant
  * number of frames in flight, as TCP does, and the router forwards four frames per millisecond.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';

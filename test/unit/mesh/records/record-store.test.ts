@@ -1,4 +1,8 @@
-/** Tests the replicated record store, in which only a record's origin host may publish it. */
+/**
+ * Tests the replicated record store, in which only a record's origin host may publish it.
+ *
+ * @suite ci
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';

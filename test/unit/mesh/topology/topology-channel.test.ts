@@ -1,4 +1,8 @@
-/** Tests outgoing topology gossip: merging, message size limits and memory use. */
+/**
+ * Tests outgoing topology gossip: merging, message size limits and memory use.
+ *
+ * @suite ci
+ */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.ts';

@@ -1,6 +1,8 @@
 /**
  * Tests watching containers through the Docker API: listing, events, broken streams and invalid
  * events.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';

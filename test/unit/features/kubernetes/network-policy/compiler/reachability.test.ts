@@ -1,6 +1,8 @@
 /**
  * Checks on random clusters that the compiled ruleset allows the same traffic as a reference model
  * of the NetworkPolicy and ClusterNetworkPolicy specifications.
+ *
+ * @suite ci
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
