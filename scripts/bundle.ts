@@ -130,6 +130,8 @@ const FOR_NODE = {
   platform: 'node',
   format: 'esm',
   target: 'node26',
+  // This selects the build of @vue/reactivity that has no debugging code.
+  conditions: ['production', 'module'],
   // V8 keeps the source in memory, and one non-ASCII character in a comment doubles its size.
   // Strip comments and indentation, but keep names and short lines for readable stack traces.
   minifyWhitespace: true,

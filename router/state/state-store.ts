@@ -18,7 +18,7 @@ import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
 import { DurableFile } from '../../lib/core/io/durable-file.ts';
 import { replaceFile } from '../../lib/core/io/replace-file.ts';
 import type { Logger } from '../../lib/core/log.ts';
-import type { StoredState } from '../../lib/core/stored-state.ts';
+import { type StoredState, TrackedState } from '../../lib/core/stored-state.ts';
 import { storedIpamRangeSchema, validateStoredRange } from '../../workloads/state.ts';
 import { peersStateSchema, sanitizePeersState } from './peers-state.ts';
 
@@ -45,7 +45,7 @@ export class StateStore implements StoredState<RouterState> {
   readonly #file: DurableFile<RouterState>;
   readonly #log: Logger;
   readonly #saver: DebouncedSaver;
-  #state: RouterState = EMPTY_STATE;
+  readonly #tracked = new TrackedState(EMPTY_STATE);
 
   /** Creates the store. The file path is `dbPrefix` followed by `state.json`. */
   constructor(
@@ -57,7 +57,7 @@ export class StateStore implements StoredState<RouterState> {
     const marker = `${options.dbPrefix}${StateFileName.routerMarker}`;
     this.#saver = new DebouncedSaver('peers and settings', {
       save: async () => {
-        await this.#file.replace(this.#state);
+        await this.#file.replace({ ...this.state });
         if (!existsSync(marker)) await replaceFile(marker, '');
       },
       health: deps.health,
@@ -69,7 +69,7 @@ export class StateStore implements StoredState<RouterState> {
   }
 
   get state(): RouterState {
-    return this.#state;
+    return this.#tracked.state;
   }
 
   /**
@@ -78,8 +78,8 @@ export class StateStore implements StoredState<RouterState> {
    * @throws {WeaveError} `state-newer` if a newer version wrote the file.
    */
   load(): RouterState {
-    this.#state = this.#sanitize(this.#file.load() ?? EMPTY_STATE);
-    return this.#state;
+    this.#tracked.update(this.#sanitize(this.#file.load() ?? EMPTY_STATE));
+    return this.state;
   }
 
   #sanitize(stored: RouterState): RouterState {
@@ -112,7 +112,7 @@ export class StateStore implements StoredState<RouterState> {
 
   /** Updates the state and schedules a write. A failed write is retried until it succeeds. */
   update(change: Partial<RouterState>): void {
-    this.#state = { ...this.#state, ...change };
+    this.#tracked.update(change);
     this.#saver.markChanged();
   }
 

@@ -1,8 +1,10 @@
 /** Builds the membership state and the `state.json` sections that rules and routes depend on. */
+
 import { selectPublications } from '../../features/publications/publication.ts';
 import { encodeUtf8 } from '../../lib/core/bytes.ts';
 import { RequestError } from '../../lib/core/errors.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TrackedState } from '../../lib/core/stored-state.ts';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import { membersOf } from './members.ts';
@@ -34,17 +36,7 @@ export const authorityOf = (
 });
 
 /** An in-memory replacement for the router's `state.json`. */
-export class MemoryState<State> {
-  state: State;
-
-  constructor(state: State) {
-    this.state = state;
-  }
-
-  update(change: Partial<State>): void {
-    this.state = { ...this.state, ...change };
-  }
-}
+export class MemoryState<State extends object> extends TrackedState<State> {}
 
 /** Returns the signed publications that are in force. */
 export const listPublications = (members: NetworkMembership) =>

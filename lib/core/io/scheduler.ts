@@ -1,8 +1,10 @@
-/** Runs the periodic checks of the daemon. All of them share one timer. */
+/** Runs the daemon's background work, when a fact changes or, where nothing can tell, periodically. */
 
 import { errorText } from '../errors.ts';
 import type { HealthTracker } from '../health-tracker.ts';
 import { OPERATION_FAILED } from '../problems.ts';
+import { noteChange } from './commit-barrier.ts';
+import { Follower } from './follower.ts';
 import { PeriodicTask, TICK_MS } from './periodic-task.ts';
 
 /** How often a check runs after each change. Some repairs need a second look. */
@@ -13,6 +15,7 @@ const SWEEP_MS = 60_000;
 export class Scheduler {
   readonly #health: HealthTracker;
   readonly #tasks = new Set<PeriodicTask>();
+  readonly #followers = new Set<Follower>();
   #countHostChanges = (): number => Number.NaN;
 
   constructor(health: HealthTracker) {
@@ -20,7 +23,26 @@ export class Scheduler {
   }
 
   /**
-   * Calls `run` periodically. A call is skipped if the previous call has not finished yet.
+   * Calls `run` soon, and again whenever a fact that it has read changes (../facts.ts), or it has
+   * failed. It must be idempotent. If it is synchronous, a request that changes such a fact waits for
+   * it, and for the plans and files that it changes. Use the reconciler for the kernel's state.
+   * @param name What is kept up to date. It appears in a warning if `run` fails twice in a row.
+   */
+  follow(name: string, run: () => unknown): Follower {
+    const entry = { medium: 'firewall', commit: async () => follower.catchUp() } as const;
+    const follower: Follower = new Follower(run, () => noteChange(entry));
+    this.#followers.add(follower);
+    this.#health.watch(() => {
+      const { failure, isStopped } = follower;
+      if (failure === null || failure.count < 2 || isStopped) return null;
+      const text = `failed to update ${name}: ${errorText(failure.error)}`;
+      return OPERATION_FAILED.create(`router/${name}`, text);
+    });
+    return follower;
+  }
+
+  /**
+   * Calls `run` periodically. Prefer `follow` unless no event can replace the period. A call is skipped if the previous call has not finished yet.
    * @param intervalMs The interval between calls. It is rounded up to a multiple of 500 ms.
    * @param name What is being checked, for example `the bridge`. The name appears in the health
    *   warning that is raised when `run` fails twice in a row.
@@ -59,6 +81,31 @@ export class Scheduler {
       task.stop();
       this.#tasks.delete(task);
       unwatch();
+    };
+  }
+
+  /** Starts each run of `follow` that is due, without its pause. One that keeps failing is left. */
+  catchUp(): void {
+    for (const follower of this.#followers) if (follower.failure === null) follower.catchUp();
+  }
+
+  /** Like `every`, but only while `isNeeded`, a function of facts, returns true. */
+  everyWhile(
+    isNeeded: () => boolean,
+    intervalMs: number,
+    name: string,
+    run: () => unknown,
+  ): () => void {
+    let stopTask: (() => void) | null = null;
+    const update = (isOn: boolean): void => {
+      if (isOn === (stopTask !== null)) return;
+      stopTask?.();
+      stopTask = isOn ? this.every(intervalMs, name, run) : null;
+    };
+    const follower = this.follow(name, () => update(isNeeded()));
+    return () => {
+      void follower.stop();
+      update(false);
     };
   }
 
@@ -101,5 +148,7 @@ export class Scheduler {
   stop(): void {
     for (const task of this.#tasks) task.stop();
     this.#tasks.clear();
+    for (const follower of this.#followers) void follower.stop();
+    this.#followers.clear();
   }
 }

@@ -92,7 +92,10 @@ function recordsOf(
 const combine = (...lists: Arbitrary<Published[]>[]) => fc.tuple(...lists).map((all) => all.flat());
 
 /** Returns the state that a consumer has saved, which is `empty` before its first start. */
-function openState<State>(disk: { store?: MemoryState<State> }, empty: State): MemoryState<State> {
+function openState<State extends object>(
+  disk: { store?: MemoryState<State> },
+  empty: State,
+): MemoryState<State> {
   disk.store ??= new MemoryState(empty);
   return disk.store;
 }

@@ -1,0 +1,164 @@
+/**
+ * Facts are values that remember who has read them. A function that reads facts runs again when one
+ * of them changes (io/follower.ts), so nothing lists its inputs, and nothing polls.
+ *
+ * A change only marks its readers, and runs none of them. So a state machine may announce a change
+ * at any point of a step. Only the reads before a function's first `await` are tracked.
+ */
+import { isDeepStrictEqual } from 'node:util';
+import {
+  computed,
+  pauseTracking,
+  ReactiveEffect,
+  resetTracking,
+  shallowReactive,
+  TrackOpTypes,
+  TriggerOpTypes,
+  track,
+  trigger,
+} from '@vue/reactivity';
+
+/** Treat the value as immutable. */
+export interface Fact<T> {
+  readonly value: T;
+}
+
+type Comparison<T> = (a: T, b: T) => boolean;
+
+/** Every derived fact and every tracked function depends on this. */
+const EVERYTHING = {};
+/** The derived facts whose function has thrown. The cause, such as a lack of memory, may pass. */
+const FAILURES = {};
+const FAILURE_MEMORY_MS = 100;
+
+/**
+ * Makes the running function depend on an object's own state, or on the part of it that `key`
+ * names. An object calls this in each method that reads the state, and `announce` on each change.
+ */
+export function dependOn(source: object, key: unknown = source): void {
+  track(source, TrackOpTypes.GET, key);
+}
+
+export function announce(source: object, key: unknown = source): void {
+  trigger(source, TriggerOpTypes.SET, key);
+}
+
+/** Announces a change to every key of an object. */
+export function announceAll(source: object): void {
+  trigger(source, TriggerOpTypes.CLEAR);
+}
+
+/** Makes every function run again, in case one has read something that is not a fact. */
+export function doubtAllFacts(): void {
+  announce(EVERYTHING);
+}
+
+/** Reads facts without depending on them. */
+export function untracked<T>(read: () => T): T {
+  pauseTracking();
+  try {
+    return read();
+  } finally {
+    resetTracking();
+  }
+}
+
+/** A fact that its one owner sets. Setting an equal value changes nothing. */
+export class OwnedFact<T> implements Fact<T> {
+  readonly #isSame: Comparison<T>;
+  #value: T;
+
+  constructor(value: T, isSame: Comparison<T> = isDeepStrictEqual) {
+    this.#value = value;
+    this.#isSame = isSame;
+  }
+
+  get value(): T {
+    dependOn(this);
+    return this.#value;
+  }
+
+  set value(value: T) {
+    if (this.#isSame(value, this.#value)) return;
+    this.#value = value;
+    announce(this);
+  }
+}
+
+/**
+ * Returns a pure function's result as a fact. It is computed when it is read, and only if a fact
+ * that it has read has changed. An equal result keeps its identity, and disturbs no reader.
+ */
+export function derive<T>(compute: () => T, isSame: Comparison<T> = isDeepStrictEqual): Fact<T> {
+  type Outcome = { readonly value: T } | { readonly error: unknown };
+  const outcome = computed<Outcome>((before) => {
+    dependOn(EVERYTHING);
+    try {
+      const value = compute();
+      return before && 'value' in before && isSame(before.value, value) ? before : { value };
+    } catch (error) {
+      dependOn(FAILURES, outcome);
+      setTimeout(() => announce(FAILURES, outcome), FAILURE_MEMORY_MS).unref();
+      return { error };
+    }
+  });
+  return {
+    get value(): T {
+      const result = outcome.value;
+      if ('error' in result) throw result.error;
+      return result.value;
+    },
+  };
+}
+
+/** A fact that is declared where its readers find it, and that one writer derives. */
+export class ProvidedFact<T> implements Fact<T> {
+  readonly #fallback: T;
+  readonly #source = new OwnedFact<Fact<T> | null>(null, Object.is);
+
+  /** @param fallback The value until `provide` is called, if it ever is. */
+  constructor(fallback: T) {
+    this.#fallback = fallback;
+  }
+
+  get value(): T {
+    const source = this.#source.value;
+    return source === null ? this.#fallback : source.value;
+  }
+
+  provide(compute: () => T): void {
+    if (this.#source.value !== null) throw new Error('internal error: a fact has two writers');
+    this.#source.value = derive(compute);
+  }
+}
+
+/** Returns a map in which each entry is a fact, and so is the whole. Replace values to change them. */
+export const createFactMap = <Key, Value>(): FactMap<Key, Value> => shallowReactive(new Map());
+export type FactMap<Key, Value> = Omit<Map<Key, Value>, `getOrInsert${string}`>;
+
+/** Tracks the facts that a function reads. Use it through io/follower.ts. */
+export class TrackedFunction<T> {
+  readonly #effect: ReactiveEffect<T>;
+
+  /** @param onChange Called from within every change that may affect the function. */
+  constructor(run: () => T, onChange: () => void) {
+    this.#effect = new ReactiveEffect(() => {
+      dependOn(EVERYTHING);
+      return run();
+    });
+    this.#effect.scheduler = onChange;
+  }
+
+  /** Whether a fact differs from the last run's. To find out, it computes the derived ones. */
+  get isOutdated(): boolean {
+    return this.#effect.dirty;
+  }
+
+  run(): T {
+    return this.#effect.run();
+  }
+
+  stop(): void {
+    this.#effect.stop();
+  }
+}
