@@ -27,6 +27,7 @@ import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.ts';
 import { ExternalPortRestorer } from './bridge/external-port-restorer.ts';
 import { MulticastSnooping } from './bridge/multicast-snooping.ts';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.ts';
+import { HostFacts } from './facts.ts';
 import { NftTableManager } from './firewall/nft-table-manager.ts';
 import { PortSecurity } from './firewall/port-security.ts';
 import type { BridgeSnapshot } from './firewall/port-security-rules.ts';
@@ -64,6 +65,7 @@ export class HostNetwork {
   readonly nftTables: NftTableManager;
   /** Applies the features' plans. */
   readonly reconciler: Reconciler;
+  readonly facts = new HostFacts();
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -105,7 +107,6 @@ export class HostNetwork {
     const { bridge, mtu, expectNpc, kubernetes } = context.config;
     checkMtu(mtu);
     this.#context = context;
-    this.nftTables = new NftTableManager(context);
     this.#bridge = new Bridge(context);
     // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
     // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
@@ -116,6 +117,9 @@ export class HostNetwork {
     this.routes = new HostRouteManager(context, this.#exposures);
     this.#nodeRoutes = kubernetes?.isSecondNetwork === false ? new NodeRouteManager(context) : null;
     this.bootProtector = new BootProtector(context, this.routes);
+    const { routes, bootProtector } = this;
+    this.reconciler = new Reconciler({ ...context, routes, bootProtector });
+    this.nftTables = new NftTableManager(context, this.reconciler.flushGuard);
     this.#forwarding = new Ipv4Forwarding(context);
     this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
     this.#externalPortRestorer = new ExternalPortRestorer(context);
@@ -123,8 +127,7 @@ export class HostNetwork {
     this.portSecurity = new PortSecurity(context, this.nftTables, () => {
       this.#counters.portRepairs += 1;
     });
-    const { nftTables, routes, bootProtector } = this;
-    this.reconciler = new Reconciler({ ...context, nftTables, routes, bootProtector });
+    const { nftTables } = this;
     const parts = {
       nftTables,
       routes,
@@ -139,6 +142,7 @@ export class HostNetwork {
       this.#queue.run(() => this.#firewall.apply()).catch(() => {});
     });
     context.env.health.watch(() => this.#findProblems());
+    context.env.scheduler.follow('the rules for routed LANs', () => this.settleFirewall());
   }
 
   /**
@@ -310,6 +314,14 @@ export class HostNetwork {
     if (this.#isUp) await this.#forwarding.apply(() => this.#firewall.apply());
   }
 
+  /** Resolves once the host's own tables and forwarding match the current facts. */
+  async settleFirewall(): Promise<void> {
+    await Promise.all([
+      this.setForwarding(this.facts.forwardingDevices.value),
+      this.setLans(this.facts.lans.value),
+    ]);
+  }
+
   /** Filters the other interfaces of a container. Call this before its new port is brought up. */
   filterAttachedContainers(): Promise<void> {
     return this.#firewall.applyTransitRules();
@@ -467,7 +479,7 @@ export class HostNetwork {
   #restrictsWorkloads(): boolean {
     if (this.portSecurity.ports()?.length) return true;
     const hasRules =
-      this.#context.config.expectNpc || this.nftTables.isMaintaining(ALLOW_RULES_NFT_TABLE);
+      this.#context.config.expectNpc || this.reconciler.isMaintaining(ALLOW_RULES_NFT_TABLE);
     return hasRules && this.#bridge.links().some(leadsToWorkload);
   }
 

@@ -56,7 +56,7 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   const hostDeps = createHostDeps({ ...config, engines, ipv6Range }, env);
   const localPeer = choosePeerName(readBridgeMac(config.bridge, hostDeps));
   const host = new HostNetwork({ ...hostDeps, config, store, localPeer });
-  context.scope.add('firewall', () => host.nftTables.stop());
+  context.scope.add('firewall', () => Promise.all([host.reconciler.stop(), host.nftTables.stop()]));
   context.scope.add('boot rules', () => host.bootProtector.stop());
   context.register({
     routes: createFirewallProbeRoutes(host),
@@ -110,7 +110,7 @@ export function guardWhileStopped(
   { config, env, scope, host, hostDeps }: HostContext,
   leavesHostAlone: () => boolean,
 ): void {
-  const { flushGuard } = host.nftTables;
+  const { flushGuard } = host.reconciler;
   let isRemoved = false;
   const remove = (): void => {
     if (isRemoved || !flushGuard.isInEffect) return;

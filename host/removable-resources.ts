@@ -216,7 +216,7 @@ function kernelLeftovers(bridge: string, deps: HostDeps): readonly RemovableHost
     {
       description: 'routes',
       find: () => describePolicyRouting(host),
-      remove: () => removePolicyRouting(host),
+      remove: () => void removePolicyRouting(host),
     },
     {
       description: 'sysctls',

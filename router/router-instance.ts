@@ -11,6 +11,7 @@ import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/ind
 import { preloadDockerModules, startDocker } from '../features/docker/index.ts';
 import { listPlacedNames } from '../features/docker/placements/index.ts';
 import { dockerStateSection } from '../features/docker/state.ts';
+import { FeatureFacts } from '../features/facts.ts';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.ts';
 import { watchCluster } from '../features/kubernetes/index.ts';
 import {
@@ -111,17 +112,18 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   lifecycle.throwIfAborted();
   const meshContext = createMeshContext(hostContext, { dataPlane, changeIdentity });
   const { peers } = meshContext;
-  const gateway = await startGateway(meshContext);
+  const facts = new FeatureFacts();
+  const gateway = await startGateway({ ...meshContext, facts });
   const sections = [cniStoreSection, dockerStateSection];
   const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
-  const context = { ...meshContext, ...workloads };
+  const context = { ...meshContext, ...workloads, facts };
   const multicast = startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
   const survey = new SurveyService(context);
   const docker = await startDocker(context, context.linger);
   const { sleeve } = dataPlane;
   const { lans } = gateway;
-  const listLans = () => lans.directory.approvals?.listLans() ?? [];
+  const listLans = () => facts.approvedLans.value;
   const published = loadPublications(context);
   const listPublications = () => published?.listWithAddresses() ?? [];
   const { rules, grants, portRules } = startAccess(
@@ -132,11 +134,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     },
     enforcement,
   );
-  const publications = startPublications(
-    { ...context, sleeve, lans, listLans, portRules },
-    published,
-  );
-  context.register({ routes: createGatewayRoutes(gateway, rules, () => enforcement.rebuild()) });
+  const publications = startPublications({ ...context, sleeve, listLans, portRules }, published);
+  context.register({ routes: createGatewayRoutes(gateway, rules) });
   const membership = startMembership(context, {
     rules,
     grants,
@@ -187,7 +186,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await workloads.serve(previousRange, context.routerInfo);
   await docker?.servePlugin();
   // Every feature has started its tables by now.
-  await oldRouter?.release(() => host.nftTables.flushGuard.isInEffect);
+  await oldRouter?.release(() => host.reconciler.flushGuard.isInEffect);
   guardWhileStopped(context, () => !context.linger.isHandingOver && lifecycle.phase === 'ready');
   startRenumbering(context, { docker, cni });
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
@@ -247,7 +246,7 @@ function createStopRoutes(
         context.linger.beginHandOver({
           controlSocketPath: config.socketPath,
           keepsForwarding: mayLinger && dataPlane.kernelForwarding.transport === null,
-          removeFlushGuard: host.nftTables.flushGuard.freeze(),
+          removeFlushGuard: host.reconciler.flushGuard.freeze(),
         });
       }
       docker?.resolvers.prepareHandOver();

@@ -7,6 +7,7 @@ const PROTOCOL_LIB = ['lib/core/', 'lib/sys/'];
 const PROTOCOLS = ['mesh/', 'fastdp/', 'ipam/', 'dns/'];
 const MESH_INTERFACES =
   /^mesh\/.*(overlay-transport|gossip-channel|mesh-status-types|signed-record|keyring)\./;
+const FEATURE_FACTS = 'features/facts.ts';
 const ENTRY_POINTS = /^(features|workloads|host)\/(.+\/)?(index|context|options|state)\./;
 
 /**
@@ -19,8 +20,9 @@ const MAY_IMPORT: Readonly<Record<string, readonly (string | RegExp)[]>> = {
   cli: CLIENT_LIB,
   'features/dashboard/browser': CLIENT_LIB,
   'workloads/cni/plugin': CLIENT_LIB,
-  router: ['lib/', ...PROTOCOLS, ENTRY_POINTS],
-  'features/*': ['lib/', ...PROTOCOLS, 'host/', 'workloads/'],
+  router: ['lib/', ...PROTOCOLS, ENTRY_POINTS, FEATURE_FACTS],
+  'features/*': ['lib/', ...PROTOCOLS, 'host/', 'workloads/', FEATURE_FACTS],
+  features: ['lib/', ...PROTOCOLS, 'host/', 'workloads/'],
   workloads: ['lib/', ...PROTOCOLS, 'host/'],
   host: ['lib/', ...PROTOCOLS],
   fastdp: [...PROTOCOL_LIB, MESH_INTERFACES],

@@ -72,7 +72,6 @@ export interface AccessContext
   }[];
   /** The LAN routes of features/gateway. */
   readonly lans: {
-    check(): Promise<void>;
     readonly plan: { readonly routedNetworks: readonly RoutedNetwork[] };
     readonly directory: {
       /** Returns whether a host is an approved gateway for the LAN that contains an address. */

@@ -8,8 +8,8 @@
 import type { DnsEntryFilter } from '../../dns/name-registry.ts';
 import { TABLES } from '../../host/firewall/layout.ts';
 import type { LinkState } from '../../host/linux/link-state.ts';
+import { addFormerPlanner, type FormerPlan } from '../../host/reconciler/former-planner.ts';
 import type { KernelPlan, PlanState } from '../../host/reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { ROOT_DOMAIN } from '../../lib/core/domain-name.ts';
 import { errorText } from '../../lib/core/errors.ts';
 import { noteChange } from '../../lib/core/io/commit-barrier.ts';
@@ -46,6 +46,7 @@ import { RuleTables } from './tables/rule-tables.ts';
 const MAX_TEXT_CHARS = 300;
 
 interface AccessPlan extends KernelPlan {
+  readonly tables: NonNullable<KernelPlan['tables']>;
   /** The addresses and networks for which the tables accept only what a rule allows. */
   readonly protectedTargets: readonly string[];
   /** The guarded addresses that the tables no longer trust. */
@@ -76,7 +77,7 @@ export class Enforcement implements WorkloadRules {
   tables: RuleTables | null = null;
   readonly #context: EnforcementContext;
   /** Null until `start` is called. */
-  #plan: ReconciledPlan<AccessPlan> | null = null;
+  #plan: FormerPlan<AccessPlan> | null = null;
   /** Until `connect` is called, no names are known. */
   #network: AccessContext | null = null;
   #parts: MemberParts | null = null;
@@ -120,10 +121,10 @@ export class Enforcement implements WorkloadRules {
    * workloads is blocked until `connect` is called.
    */
   async start(): Promise<void> {
-    const { host, store, scope } = this.#context;
+    const { store, scope } = this.#context;
     this.#loadRules();
     scope.add('rule tables', () => this.tables?.close());
-    this.#plan = host.reconciler.add<AccessPlan>(scope, {
+    this.#plan = addFormerPlanner<AccessPlan>(this.#context, scope, {
       name: 'rules',
       what: 'the access rules',
       tables: TABLES.access,

@@ -2,9 +2,10 @@
 import type { MeshContext } from '../../host/context.ts';
 import { RequestError } from '../../lib/core/errors.ts';
 import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
+import type { FactsContext } from '../facts.ts';
 import type { GatewayState } from './state.ts';
 
-export type GatewayContext = MeshContext<unknown, GatewayState>;
+export type GatewayContext = MeshContext<unknown, GatewayState> & FactsContext;
 
 /** Returns this host's IPv4 overlay addresses. */
 export function listExposedCidrs({ host }: GatewayContext): Cidr[] {

@@ -25,33 +25,21 @@ const routeRequest = z.strictObject({
 
 const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
 
-/** @param onRoutesChanged Updates the access rules, whose sources can be routed networks. */
 export const createGatewayRoutes = (
   { lans, exitNode }: { readonly lans: LanRouteService; readonly exitNode: ExitNodeService },
   rules: PingRules | null,
-  onRoutesChanged: () => void,
 ): Route[] => [
-  createGetRoute(LanRouteEndpoints.list, () => {
-    // The user may have run `weave route` on another host since the last periodic check.
-    lans.directory.update();
-    return lans.directory.list();
-  }),
+  createGetRoute(LanRouteEndpoints.list, () => lans.directory.list()),
   createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose(rules) }), {
     mayBlock: true,
   }),
   createPostRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
-    const reply = await lans.change(request);
-    onRoutesChanged();
+    const reply = lans.change(request);
     // The exit node's tables exempt the routed networks.
     await exitNode.check();
     return reply;
   }),
-  createPostRoute(ExitNodeEndpoints.use, useRequest, async ({ host }) => {
-    const reply = await exitNode.use(host);
-    // The check enables IP forwarding, which workloads need to reach the exit node.
-    await lans.check();
-    return reply;
-  }),
+  createPostRoute(ExitNodeEndpoints.use, useRequest, ({ host }) => exitNode.use(host)),
   createGetRoute(ExitNodeEndpoints.check, async () => ({ checks: await exitNode.diagnose() }), {
     mayBlock: true,
   }),

@@ -12,15 +12,16 @@ import {
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
+import type { FactsContext } from '../facts.ts';
 import { listNonClientNetworks } from './family-plan.ts';
 import type { Ports, Publication, PublicationEnd } from './publication.ts';
 import type { PublicationsState } from './state.ts';
 import type { PortAccess } from './verdict.ts';
 
-export interface PublicationsContext extends FeatureContext<unknown, PublicationsState> {
+export interface PublicationsContext
+  extends FeatureContext<unknown, PublicationsState>,
+    FactsContext {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
-  /** The routes of features/gateway, which decides when the host needs IP forwarding. */
-  readonly lans: { setForwardsForPublications(isNeeded: boolean): Promise<void> };
   /** The networks that gateways route into the overlay. */
   readonly listLans: () => readonly { readonly cidr: Cidr }[];
   /** The access rules of features/access. */

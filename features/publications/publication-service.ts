@@ -7,12 +7,12 @@ import { isDeepStrictEqual } from 'node:util';
 import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
 import type { PublishedPortTable } from '../../fastdp/published-port-guard.ts';
 import { TABLES } from '../../host/firewall/layout.ts';
+import { addFormerPlanner, type FormerPlan } from '../../host/reconciler/former-planner.ts';
 import {
   type KernelPlan,
   lastAppliedPlan,
   type PlanState,
 } from '../../host/reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
 import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
 import {
@@ -62,13 +62,13 @@ export class PublicationService {
   readonly #context: MemberContext;
   readonly #publications: PublicationList;
   readonly #workloads: WorkloadRouter;
-  readonly #plan: ReconciledPlan<Plan>;
+  readonly #plan: FormerPlan<Plan>;
   #guardTable: PublishedPortTable | null = null;
   /** The ports that the previous run served. */
   readonly #formerPorts: readonly Ports[];
 
   constructor(context: MemberContext, publications: PublicationList) {
-    const { authority, names, host, hostDeps, scope, hasWaitedForPeers } = context;
+    const { authority, names, hostDeps, scope, hasWaitedForPeers } = context;
     this.#context = context;
     this.#publications = publications;
     this.addresses = new EndAddresses(context);
@@ -76,7 +76,7 @@ export class PublicationService {
     this.ipv6Forwarding = new Ipv6Forwarding(context);
     const hasWorkloads = this.listIncoming().some(({ target }) => target.workload !== undefined);
     this.#workloads = new WorkloadRouter(context, hasWorkloads);
-    this.#plan = host.reconciler.add<Plan>(scope, {
+    this.#plan = addFormerPlanner<Plan>(context, scope, {
       name: 'publications',
       what: 'the published ports',
       tables: TABLES.publications,
@@ -90,6 +90,9 @@ export class PublicationService {
       plan: () => this.#computePlan(),
       onApplied: (plan, previous) => this.#handleApplied(plan, previous),
     });
+    context.facts.servesPublications.provide(
+      () => listServed(lastAppliedPlan(this.#plan.state)).length > 0,
+    );
     const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
     this.#formerPorts = listServedPorts(counters.keys());
     authority.members.subscribe(() => this.#plan.update());
@@ -289,8 +292,6 @@ export class PublicationService {
 
   async #handleApplied(plan: Plan, previous: Plan | null): Promise<void> {
     const [before, served] = [listServed(previous), listServed(plan)];
-    if (before.length + served.length > 0)
-      await this.#context.lans.setForwardsForPublications(served.length > 0);
     await this.ipv6Forwarding.enable(plan.forwarding);
     const removed = (previous === null ? this.#formerPorts : []).filter((ports) =>
       this.#listOutgoing().every(({ server }) => !isDeepStrictEqual(server.ports, ports)),

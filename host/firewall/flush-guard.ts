@@ -17,6 +17,7 @@
  * Source: `nft_flush` in net/netfilter/nf_tables_api.c.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import {
   BRIDGE_PORT_NFT_TABLE,
   CANARY_NFT_TABLE,
@@ -101,7 +102,8 @@ export interface GuardedTables {
 
 export class FlushGuard {
   readonly #deps: HostDeps;
-  readonly #guarded: Iterable<GuardedTables>;
+  /** The tables that must be intact for traffic to flow. */
+  readonly #guarded = new Set<GuardedTables>();
   #names: TableNames = TABLE_NAMES[0];
   /** The other canary tables that have no router, and that a killed one may have left behind. */
   #staleCanaries: readonly string[] = [];
@@ -124,9 +126,7 @@ export class FlushGuard {
   #backoffMs = 0;
   #timer: NodeJS.Timeout | undefined;
 
-  /** @param guarded A live collection of the tables that must be intact for traffic to flow. */
-  constructor(guarded: Iterable<GuardedTables>, deps: HostDeps) {
-    this.#guarded = guarded;
+  constructor(deps: HostDeps) {
     this.#deps = deps;
   }
 
@@ -163,17 +163,19 @@ export class FlushGuard {
 
   /** Replaces the rules that stand in for `owner`'s tables. */
   setRules(owner: object, rules: readonly FlushGuardRule[]): void {
+    if (isDeepStrictEqual(rules, this.#rulesByOwner.get(owner) ?? [])) return;
     this.#rulesByOwner.set(owner, rules);
     this.#schedule();
   }
 
-  handleTablesStarted(): void {
-    this.#schedule();
-  }
-
-  /** Lets traffic flow again if the last of the guarded tables has now been repaired. */
-  handleTablesChanged(): void {
-    if (this.#mayBeFlushed) this.#schedule();
+  /**
+   * Starts or stops guarding some tables, and lets traffic flow again if the last of the guarded
+   * ones has now been repaired. Call this whenever their state changes.
+   */
+  update(tables: GuardedTables, isGuarded: boolean): void {
+    if (this.#mayBeFlushed || (isGuarded && !this.#guarded.has(tables))) this.#schedule();
+    if (isGuarded) this.#guarded.add(tables);
+    else this.#guarded.delete(tables);
   }
 
   /** Removes the guard. The ordinary tables stay in force. */

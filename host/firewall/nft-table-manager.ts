@@ -36,9 +36,9 @@ export class NftTableManager {
   /** Blocks traffic after a flush, until every managed table has been restored. */
   readonly flushGuard: FlushGuard;
 
-  constructor(deps: HostDeps) {
+  constructor(deps: HostDeps, flushGuard = new FlushGuard(deps)) {
     this.#deps = deps;
-    this.flushGuard = new FlushGuard(this.running, deps);
+    this.flushGuard = flushGuard;
   }
 
   /**
@@ -82,7 +82,7 @@ export class NftTableManager {
  * How long a request waits for tables that are kept until their sources have been loaded. This must
  * exceed the time for which a slow neighbour can delay them (mesh/gossip/catch-up-tracker.ts).
  */
-export const SYNC_TIMEOUT_MS = 25_000;
+const SYNC_TIMEOUT_MS = 25_000;
 
 const stopping = (): WeaveError =>
   new WeaveError('stopping', 'cannot update nftables rules because the router is stopping');
@@ -157,7 +157,7 @@ export class ManagedNftTables<State> implements Committable {
     if (this.#isRunning) return;
     this.#isRunning = true;
     this.#manager.running.add(this);
-    this.#manager.flushGuard.handleTablesStarted();
+    this.#manager.flushGuard.update(this, true);
     const { nft, netns, env } = this.#deps;
     this.#stopReporting = env.health.watch(() => this.#findReadFailure());
     this.#stopWatch = nft.watch(netns.host, this.tables, () => {
@@ -225,7 +225,7 @@ export class ManagedNftTables<State> implements Committable {
     this.#manager.running.delete(this);
     clearTimeout(this.#timer);
     this.#stopReporting();
-    this.#manager.flushGuard.handleTablesChanged();
+    this.#manager.flushGuard.update(this, false);
     this.#enforcer.rejectWaiters(stopping());
     // `start` may replace the watch while the script finishes.
     const endWatch = this.#stopWatch;
@@ -260,7 +260,7 @@ export class ManagedNftTables<State> implements Committable {
     ) {
       this.#perform(action);
     }
-    this.#manager.flushGuard.handleTablesChanged();
+    this.#manager.flushGuard.update(this, true);
     const atMs = this.#enforcer.nextTimeoutMs();
     if (atMs === Infinity) return;
     const waitMs = Math.max(0, atMs - this.#clock.nowMs());

@@ -5,6 +5,7 @@
 
 import { closeSync, constants, openSync } from 'node:fs';
 import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { dependOn } from '../../lib/core/facts.ts';
 import type { Family, Ip } from '../../lib/core/ip.ts';
 import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.ts';
 import type { Mac } from '../../lib/core/mac.ts';
@@ -17,7 +18,7 @@ import {
   RouteNetlink,
 } from '../../lib/sys/netlink/rtnetlink.ts';
 import { BatchedLinkRemover } from './batched-link-remover.ts';
-import { syncLanRoutes } from './lan-routes.ts';
+import { compileLanRoutes, syncLanRoutes } from './lan-routes.ts';
 import { type BandwidthLimits, limitBandwidth } from './limit-bandwidth.ts';
 import {
   type LinkSettings,
@@ -67,12 +68,13 @@ export function createIpConfigurator(host: NetnsHandle, minVethMtu = 0) {
     vpnRoutes: readVpnRoutes,
     siteTunnels: (netns: NetnsHandle): string[] =>
       withNetlink(netns, (netlink) =>
-        readSiteTunnels(netlink, monitorOf(netns).interfaces().links),
+        readSiteTunnels(netlink, monitorOf(netns).interfaces('paths').links),
       ),
     egressDevice: readEgressDevice,
     pinMtu: setFixedBridgeMtu,
     syncOverlayRoutes,
     syncLanRoutes,
+    compileLanRoutes,
     /**
      * Installs routing rules that keep the mesh's own traffic off the overlay. Call this at startup
      * and whenever routes change. Idempotent.
@@ -208,9 +210,12 @@ function setAliasOrDelete(netlink: RouteNetlink, index: number, alias: string): 
 
 type NameOf = (index: number) => string | null;
 
-/** Returns all interfaces in the namespace. */
-export function readLinks(netns: NetnsHandle): LinkState[] {
-  const { links, addresses } = monitorOf(netns).interfaces();
+/**
+ * Returns all interfaces in the namespace.
+ * @param topic `paths` if the caller ignores workloads' ports, and need not run again for them.
+ */
+export function readLinks(netns: NetnsHandle, topic?: 'paths'): LinkState[] {
+  const { links, addresses } = monitorOf(netns).interfaces(topic);
   const names = new Map(links.map(({ index, name }) => [index, name]));
   const global = addresses.filter(({ isGlobal }) => isGlobal);
   return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, global));
@@ -222,6 +227,7 @@ export function readLinks(netns: NetnsHandle): LinkState[] {
  */
 export const readLink = (netns: NetnsHandle, nameOrIndex: string | number): LinkState | null =>
   withNetlink(netns, (netlink) => {
+    dependOn(monitorOf(netns), 'interfaces');
     const link = netlink.findLink(nameOrIndex);
     if (link === null) return null;
     return toLinkState(link, (index) => netlink.findLink(index)?.name ?? null, netlink.addresses());
@@ -275,7 +281,9 @@ export const readRoutes = (netns: NetnsHandle, family: Family = 4): RouteState[]
 
 /** Returns the routes that other VPNs keep outside the main table, except their default routes. */
 const readVpnRoutes = (netns: NetnsHandle): RouteState[] =>
-  withNetlink(netns, (netlink) => readTunnelRoutes(netlink, monitorOf(netns).interfaces().links))
+  withNetlink(netns, (netlink) =>
+    readTunnelRoutes(netlink, monitorOf(netns).interfaces('paths').links),
+  )
     .filter(({ table }) => table !== RT_TABLE_MAIN)
     .map(({ destination, device }) => ({ destination, device, gateway: null }));
 

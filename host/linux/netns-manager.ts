@@ -14,6 +14,7 @@ import {
 } from 'node:fs';
 import { setTimeout as delay } from 'node:timers/promises';
 import { errorCode, isResourceExhaustion, RequestError } from '../../lib/core/errors.ts';
+import { dependOn } from '../../lib/core/facts.ts';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.ts';
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { readIptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.ts';
@@ -66,6 +67,7 @@ export const runInsideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
  * @throws {SysError} If the socket cannot be opened.
  */
 export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
+  dependOn(monitorOf(netns), 'routes');
   using netlink = runInsideNetns(netns, () => new RouteNetlink());
   return work(netlink);
 }

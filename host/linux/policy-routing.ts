@@ -115,13 +115,21 @@ export function hasExactRules(netlink: RouteNetlink, spec: RuleSpec): boolean {
   return missing.length + stale.length === 0;
 }
 
-/** Removes all rules and routes. The underlay's go last, because they protect the mesh. */
-export const removePolicyRouting = (netns: NetnsHandle, purposes = PURPOSES.toReversed()): void =>
-  withNetlink(netns, (netlink) => {
-    for (const purpose of purposes) {
-      syncPolicyRouting(netlink, { purpose, families: FAMILIES, routes: {}, rules: [] });
-    }
-  });
+/**
+ * Removes all rules and routes, and returns whether there were any. The underlay's go last, because
+ * they protect the mesh.
+ */
+export const removePolicyRouting = (
+  netns: NetnsHandle,
+  purposes = PURPOSES.toReversed(),
+): boolean =>
+  withNetlink(netns, (netlink) =>
+    purposes
+      .map((purpose) =>
+        syncPolicyRouting(netlink, { purpose, families: FAMILIES, routes: {}, rules: [] }),
+      )
+      .includes(true),
+  );
 
 /** Returns human-readable descriptions of all installed rules and routes. */
 export const describePolicyRouting = (netns: NetnsHandle): string[] =>

@@ -1,6 +1,5 @@
 /** What a feature gives the reconciler. features/README.md has an example. */
-import type { NftTableName } from '../../lib/core/nftables-types.ts';
-import type { HostTopic } from '../../lib/sys/netlink/host-monitor.ts';
+import type { NftSetElementUpdate, NftTableName } from '../../lib/core/nftables-types.ts';
 import type { BootProtection } from '../boot/boot-rules.ts';
 import type { FlushGuardRule } from '../firewall/flush-guard.ts';
 import type { NftTableSpec } from '../firewall/nft-table-spec.ts';
@@ -8,14 +7,20 @@ import type { PolicyRoutingSpec } from '../linux/policy-routing.ts';
 
 /** Everything that a feature wants in the kernel. What it leaves out is removed. */
 export interface KernelPlan {
-  readonly tables: readonly NftTableSpec[];
-  readonly routing?: PolicyRoutingSpec;
+  readonly tables?: readonly NftTableSpec[];
+  /** Null keeps the routes as they are. */
+  readonly routing?: PolicyRoutingSpec | null;
   /** These stay when a later plan leaves them out. */
-  readonly sysctls?: readonly [key: string, value: string][];
+  readonly sysctls?: readonly (readonly [key: string, value: string])[];
   /** The rules that stand in for the tables between a flush and its repair. */
   readonly afterFlush?: readonly FlushGuardRule[];
-  /** What stays closed from the next boot until a plan is applied. */
-  readonly atBoot?: BootProtection;
+  /** What stays closed from the next boot until a plan is applied, or null if it is not known yet. */
+  readonly atBoot?: BootProtection | null;
+  /**
+   * Whether facts are still arriving. The plan then does not replace the tables that the previous
+   * router left, and requests wait. This must end within seconds.
+   */
+  readonly isProvisional?: boolean;
 }
 
 export type PlanState<Plan> =
@@ -25,39 +30,37 @@ export type PlanState<Plan> =
   /** The kernel has rejected at least a part of a plan, which is being retried. */
   | { readonly kind: 'failed'; readonly error: unknown; readonly lastApplied: Plan | null };
 
+/** What a plan has done to its tables. */
+export interface TableWrite {
+  readonly extent: 'none' | 'partial' | 'full';
+  /** Whether another program had changed them. */
+  readonly isRepair: boolean;
+  /** The time from the oldest change that the plan includes to the kernel's reply. */
+  readonly waitedMs: number;
+}
+
 export interface Planner<Plan extends KernelPlan> {
   /** The subject of the problem that reports a failure. */
   readonly name: string;
   /** Completes the problem's sentence "failed to install …". */
   readonly what: string;
-  readonly tables: readonly NftTableName[];
+  readonly tables?: readonly NftTableName[];
   readonly routing?: PolicyRoutingSpec['purpose'];
-  /** Whether the boot rules must stay until the first plan has been applied. */
+  /** Whether the boot rules must stay until a plan has said what they protect. */
   readonly protectsAtBoot?: boolean;
-  /** The changes to the host that a plan with tables depends on. */
-  readonly follows: HostTopic;
+  /** Whether some kernels reject every plan. No request then waits, until one has been accepted. */
+  readonly isOptional?: boolean;
   /**
-   * Returns whether enough is known to replace what the previous router left. It must become true
-   * within seconds, because requests wait for it.
+   * A pure function of facts (lib/core/facts.ts), which runs again when one of them changes. Null
+   * leaves the kernel as it is.
    */
-  isReady(hasInheritedTables: boolean): boolean;
-  /** Returns the plan for the current inputs, or null to keep what the previous router left. */
-  plan(state: PlanState<Plan>): Plan | null;
-  /**
-   * Returns the inputs that change without an event, such as a deadline that has passed. They are
-   * compared twice a second, so keep them small.
-   */
-  watch?(): unknown;
-  /**
-   * Updates the data plane's guards, which must be safe with both the state and the next plan. It is
-   * called after each change, even before the planner is ready, and before and after the kernel is
-   * changed.
-   */
-  guard?(state: PlanState<Plan>, next: Plan | null): void;
-  /** Does what must follow a plan. A failure counts as the plan's. */
-  onApplied?(plan: Plan, previous: Plan | null): unknown;
-  /** Returns true if the next plan avoids what the kernel has rejected. */
+  plan(): Plan | null;
+  /** Does what must follow a plan. It must be idempotent, and a failure counts as the plan's. */
+  onApplied?(plan: Plan, previous: Plan | null, write: TableWrite): unknown;
+  /** Returns true if it has changed a fact, so that the next plan avoids what was rejected. */
   adaptToError?(error: unknown): boolean;
+  /** Returns a change of the tables as set elements, if it is no more. That spares running `nft`. */
+  diffElements?(before: Plan, after: Plan): NftSetElementUpdate | null;
 }
 
 /** Returns the last plan that the kernel has accepted completely. */

@@ -1,87 +1,99 @@
 /**
- * The lifecycle of one feature's plans: when to compute one, its state, its retries, its problem
- * and its entry at the commit barrier. One plan is applied at a time, from all changes so far.
+ * Keeps one planner's plan in the kernel. lib/core/io/follower.ts decides when, and retries.
  *
- *   inherited ──(planner is ready)──▶ applied ⇄ failed
- *
- *   a change ─▶ guard ─▶ plan ─▶ guard ─▶ sysctls, routes, tables ─▶ guard ─▶ onApplied
+ *   a fact changes ─▶ plan ─▶ guards ─▶ sysctls, routes, tables ─▶ guards ─▶ onApplied
  */
 import { isDeepStrictEqual } from 'node:util';
-import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import { errorText, WeaveError } from '../../lib/core/errors.ts';
+import { derive, type Fact, OwnedFact, untracked } from '../../lib/core/facts.ts';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.ts';
+import { Follower } from '../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { PROTECTION_FAILED } from '../../lib/core/problems.ts';
 import type { BootProtector } from '../boot/boot-protector.ts';
 import type { BootProtection } from '../boot/boot-rules.ts';
-import type { NftWaiter } from '../firewall/nft-rule-enforcer.ts';
-import { SYNC_TIMEOUT_MS } from '../firewall/nft-table-manager.ts';
+import type { FlushGuard } from '../firewall/flush-guard.ts';
+import { withNetlink } from '../linux/netns-manager.ts';
+import { removePolicyRouting, syncPolicyRouting } from '../linux/policy-routing.ts';
+import type { HostRouteManager } from '../routes/host-route-manager.ts';
 import { type KernelPlan, lastAppliedPlan, type Planner, type PlanState } from './kernel-plan.ts';
-import { PlanWriter, type PlanWriterDeps } from './plan-writer.ts';
+import { TableWriter, type TableWriterDeps } from './table-writer.ts';
 
-export interface ReconcilerDeps extends PlanWriterDeps {
+export interface ReconcilerDeps extends TableWriterDeps {
+  readonly flushGuard: Pick<FlushGuard, 'update' | 'setRules'>;
+  readonly routes: Pick<HostRouteManager, 'check'>;
   readonly bootProtector: Pick<BootProtector, 'register'>;
 }
 
-const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
-/** Changes to the host come in bursts, such as the steps of a container's start. */
-const HOST_CHANGE_DELAY_MS = 50;
 /**
- * After a plan, the next one that no caller waits for is delayed by this multiple of the time that
- * the plan took to compute. A flood of changes thus takes at most a quarter of the main thread.
+ * How long a request waits while a plan is provisional. This must exceed the time for which a slow
+ * neighbour can delay the facts (mesh/gossip/catch-up-tracker.ts).
  */
-const PACING = { factor: 3, maxMs: 500 };
+export const SYNC_TIMEOUT_MS = 25_000;
 
 export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   readonly medium = 'firewall';
+  readonly name: string;
+  /** The plan for the facts as they are now, which the kernel may not have yet. */
+  readonly planned: Fact<Plan | null>;
   readonly #planner: Planner<Plan>;
   readonly #deps: ReconcilerDeps;
-  readonly #writer: PlanWriter;
+  readonly #follower: Follower;
+  readonly #tables: TableWriter<Plan>;
+  readonly #guards: Follower[] = [];
   readonly #protectAtBoot: ((protection: BootProtection) => void) | null;
-  readonly #cleanUp: readonly (() => unknown)[];
-  #state: PlanState<Plan>;
-  /** The plan that is being written to the kernel, or that it has rejected. */
-  #applying: Plan | null = null;
-  /** Whether an input has changed since the last plan. */
-  #isStale = true;
-  /** The host's change count, and the result of `watch`, when the last plan was computed. */
-  #seen: { readonly hostChanges: number; readonly watched: unknown } | null = null;
-  /** The callers that wait for the next plan. */
-  #waiters: NftWaiter[] = [];
-  #running: Promise<void> | null = null;
-  #timer: { readonly handle: NodeJS.Timeout; readonly atMs: number } | null = null;
-  #notBeforeMs = 0;
-  #backoffMs = 0;
-  #isStopped = false;
+  readonly #stopReporting: () => void;
+  /** Null until the first attempt to write a plan has ended. */
+  readonly #outcome = new OwnedFact<PlanState<Plan> | null>(null, Object.is);
+  readonly #pending = new OwnedFact<Plan | null>(null, Object.is);
+  /** Resolves when a provisional plan no longer keeps the inherited tables. Null unless one does. */
+  #wait: PromiseWithResolvers<void> | null = null;
+  /** The routes as they were last written, or null if they are unknown. */
+  #routes: { readonly spec: KernelPlan['routing']; readonly hostChanges: number } | null = null;
+  /** Whether the sweep is running the plan, and whether the kernel has differed from it. */
+  #sweep: { hasDiffered: boolean } | null = null;
 
   constructor(planner: Planner<Plan>, deps: ReconcilerDeps) {
+    this.name = planner.name;
     this.#planner = planner;
     this.#deps = deps;
+    this.planned = derive(() => planner.plan(), Object.is);
     this.#protectAtBoot = planner.protectsAtBoot ? deps.bootProtector.register(planner.name) : null;
-    this.#writer = new PlanWriter(planner, deps, {
-      onUnwantedTables: () => this.#invalidate(),
-      replaceInherited: () => this.#replaceFlushedTables(),
-    });
-    this.#state = { kind: 'inherited', hasTables: this.#writer.hasTables };
-    this.#cleanUp = [
-      deps.env.health.watch(() => this.problem),
-      deps.monitor.subscribe(planner.follows, () => {
-        if (this.#hasHostChanged()) this.#schedule(HOST_CHANGE_DELAY_MS);
-      }),
-    ];
-    this.#schedule(0);
+    // A repair skips the pause between plans.
+    this.#tables = new TableWriter(planner, deps, () => void this.settle().catch(() => {}));
+    this.#follower = new Follower(
+      () => this.#reconcile(),
+      () => {
+        if (this.holdsRequests) noteChange(this);
+      },
+    );
+    this.#stopReporting = deps.env.health.watch(() => this.problem);
   }
 
-  get name(): string {
-    return this.#planner.name;
-  }
-
+  /** A fact. A plan may depend on its own state only through a derived fact that settles. */
   get state(): PlanState<Plan> {
-    const state = this.#state;
-    const error = this.#writer.repairError;
-    if (state.kind !== 'applied' || error === null) return state;
-    return { kind: 'failed', error, lastApplied: state.plan };
+    const hasTables = this.#tables.hasInheritedTables;
+    return this.#outcome.value ?? { kind: 'inherited', hasTables: hasTables.value };
+  }
+
+  /** The plan that is being written, or that the kernel has rejected. It is a fact. */
+  get pending(): Plan | null {
+    return this.#pending.value;
+  }
+
+  /** Whether the kernel has the plan for the current facts. */
+  get isSettled(): boolean {
+    return this.#follower.isSettled && this.#wait === null;
+  }
+
+  get holdsRequests(): boolean {
+    return !this.#planner.isOptional || untracked(() => lastAppliedPlan(this.state)) !== null;
+  }
+
+  /** The tables that the kernel has, or is about to get. */
+  get activeTables(): readonly { readonly name: string }[] {
+    return this.#tables.hasTables ? this.#tables.tables : [];
   }
 
   get problem(): Problem | null {
@@ -91,169 +103,161 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
     return PROTECTION_FAILED.create(this.name, text);
   }
 
-  /** Announces that an input has changed. The current request waits for the plan that follows. */
-  update(): void {
-    noteChange(this);
-    this.#invalidate();
-  }
-
-  /** Like `update`, for an input on which only the guards depend. */
-  updateGuards(): void {
-    noteChange(this);
-    this.#schedule(0);
+  /**
+   * Calls `update` now, and whenever a fact that it has read changes. It is also brought up to date
+   * just before and after the kernel is changed, so it can keep the data plane safe with both
+   * `state` and `pending`. It must be synchronous, and while it throws, no plan is written.
+   */
+  guard(update: () => void): void {
+    const guard = this.#deps.env.scheduler.follow(`the guards of ${this.#planner.what}`, update);
+    this.#guards.push(guard);
+    guard.catchUp();
   }
 
   /**
-   * Resolves once the guards and the kernel have every change that was announced before the call.
-   * It does not wait for later changes.
-   * @throws {WeaveError} The kernel's error, or `router-starting` if the planner stays unready.
+   * Resolves once the plan for every change before the call has been written, or has been found to
+   * be provisional. It does not wait for later changes.
+   * @throws {WeaveError} The kernel's error, or `stopping`.
+   */
+  settle(): Promise<void> {
+    this.#deps.monitor.announceChanges();
+    return this.#follower.settle();
+  }
+
+  /**
+   * Like `settle`, but also waits for the end of a provisional plan, and ignores a stopped one.
+   * @throws {WeaveError} The kernel's error, or `router-starting`.
    */
   async commit(): Promise<void> {
-    if (this.#isStopped) return;
-    const turn = new Promise<void>((resolve, reject) => this.#waiters.push({ resolve, reject }));
-    this.#schedule(0);
-    if (!this.#isReady) await waitAtMost(turn, SYNC_TIMEOUT_MS);
-    if (!this.#isReady && !this.#isStopped) {
-      turn.catch(() => {});
-      throw new WeaveError('router-starting', 'the router is waiting for data from its peers');
+    try {
+      await this.settle();
+      if (this.#wait === null) return;
+      await waitAtMost(this.#wait.promise, SYNC_TIMEOUT_MS);
+      if (this.#wait !== null)
+        throw new WeaveError('router-starting', 'the router is waiting for data from its peers');
+      await this.settle();
+    } catch (error) {
+      if (!this.#follower.isStopped) throw error;
     }
-    await turn;
   }
 
-  /** Notices what has changed without an event. */
-  poll(): void {
-    if (this.#isStopped) return;
-    const watched = this.#planner.watch?.();
-    if (!isDeepStrictEqual(watched, this.#seen?.watched)) this.#invalidate();
-    else if (this.#isStale && this.#running === null) this.#schedule(0);
-  }
-
-  /** Computes a plan although no input has changed, and returns whether the kernel differed. */
+  /** Applies the plan again after `doubtAllFacts`, and returns whether the kernel differed. */
   async sweep(): Promise<boolean> {
-    this.poll();
-    if (this.#state.kind !== 'applied' || this.#running !== null || this.#needsPlan()) return false;
-    const writes = this.#writer.writeCount;
-    this.#isStale = true;
-    this.#writer.forgetRoutes();
-    await this.commit().catch(() => {});
-    return this.#writer.writeCount !== writes;
+    const sweep = { hasDiffered: false };
+    [this.#sweep, this.#routes] = [sweep, null];
+    this.#follower.catchUp();
+    this.#sweep = null;
+    await this.settle().catch(() => {});
+    return sweep.hasDiffered;
   }
 
   /** Leaves the kernel as it is. */
   async stop(): Promise<void> {
-    if (this.#isStopped) return;
-    this.#isStopped = true;
-    clearTimeout(this.#timer?.handle);
-    await this.#running;
-    await Promise.all([this.#writer.stop(), ...this.#cleanUp.map((undo) => undo())]);
-    for (const { resolve } of this.#waiters.splice(0)) resolve();
-  }
-
-  get #isReady(): boolean {
-    return this.#state.kind !== 'inherited' || this.#planner.isReady(this.#state.hasTables);
-  }
-
-  #hasHostChanged(): boolean {
-    if (!this.#writer.hasTables) return false;
-    try {
-      return this.#deps.monitor.changeCount(this.#planner.follows) !== this.#seen?.hostChanges;
-    } catch {
-      // The next plan reads the count again, and reports the error if it persists.
-      return true;
-    }
-  }
-
-  #needsPlan(): boolean {
-    return this.#isStale || this.state.kind === 'failed' || this.#hasHostChanged();
-  }
-
-  #invalidate(): void {
-    this.#isStale = true;
-    this.#schedule(0);
-  }
-
-  #schedule(delayMs: number): void {
-    const atMs = this.#deps.env.clock.nowMs() + delayMs;
-    if (this.#isStopped || (this.#timer !== null && this.#timer.atMs <= atMs)) return;
-    clearTimeout(this.#timer?.handle);
-    this.#timer = { atMs, handle: setTimeout(() => this.#takeTurn(), delayMs) };
-  }
-
-  #takeTurn(): void {
-    this.#timer = null;
-    try {
-      this.#planner.guard?.(this.state, this.#applying);
-    } catch {
-      // The plan calls the guard again, and reports the error.
-      this.#isStale = true;
-    }
-    if (this.#running !== null || !this.#isReady) return;
-    const waitMs = this.#notBeforeMs - this.#deps.env.clock.nowMs();
-    if (this.#waiters.length === 0 && !this.#needsPlan()) return;
-    if (this.#waiters.length === 0 && waitMs > 0) {
-      this.#schedule(waitMs);
-      return;
-    }
-    const waiters = this.#waiters.splice(0);
-    this.#running = this.#reconcile().then(
-      () => this.#finish(() => waiters.map(({ resolve }) => resolve())),
-      (error: unknown) => this.#finish(() => waiters.map(({ reject }) => reject(error))),
-    );
-  }
-
-  #finish(answer: () => void): void {
-    this.#running = null;
-    answer();
-    if (this.#waiters.length > 0 || this.#needsPlan()) this.#schedule(0);
+    if (this.#follower.isStopped) return;
+    this.#stopReporting();
+    await Promise.all([this.#follower, ...this.#guards].map((follower) => follower.stop()));
+    this.#endWait();
+    await this.#tables.stop();
   }
 
   async #reconcile(): Promise<void> {
-    if (!this.#needsPlan()) return await this.#writer.settle();
-    const { clock, log } = this.#deps.env;
-    const previous = lastAppliedPlan(this.#state);
+    const sweep = this.#sweep;
+    const previous = untracked(() => lastAppliedPlan(this.state));
+    const needsRepair = this.#tables.check(sweep !== null);
     try {
-      const plan = this.#computePlan();
-      if (plan === null) return;
-      await this.#writer.write(plan);
-      this.#state = { kind: 'applied', plan };
-      this.#applying = null;
-      this.#planner.guard?.(this.#state, null);
-      await this.#planner.onApplied?.(plan, previous);
-      this.#protectAtBoot?.(plan.atBoot ?? {});
-      this.#backoffMs = 0;
+      const plan = await this.#write(previous, needsRepair, sweep);
+      if (plan !== null && plan.atBoot !== null) this.#protectAtBoot?.(plan.atBoot ?? {});
+      if (plan === null && this.state.kind === 'failed')
+        this.#outcome.value = previous && { kind: 'applied', plan: previous };
     } catch (error) {
-      this.#isStale = true;
-      if (this.#planner.adaptToError?.(error)) return await this.#reconcile();
-      if (this.#state.kind !== 'failed')
-        log.warn('failed to apply a plan; retrying', { plan: this.name, error: errorText(error) });
-      this.#state = { kind: 'failed', error, lastApplied: previous };
-      this.#backoffMs = nextBackoffMs(RETRY_BACKOFF, this.#backoffMs);
-      this.#notBeforeMs = clock.nowMs() + this.#backoffMs;
+      if (this.state.kind !== 'failed') {
+        const fields = { plan: this.name, error: errorText(error) };
+        this.#deps.env.log.warn('failed to apply a plan; retrying', fields);
+      }
+      this.#outcome.value = { kind: 'failed', error, lastApplied: previous };
       throw error;
     }
   }
 
-  #computePlan(): Plan | null {
-    const { env, monitor } = this.#deps;
-    const startedMs = env.clock.nowMs();
-    const hostChanges = monitor.changeCount(this.#planner.follows);
-    this.#seen = { hostChanges, watched: this.#planner.watch?.() };
-    this.#isStale = false;
-    const plan = this.#planner.plan(this.state);
-    this.#applying = plan;
-    if (plan !== null) this.#planner.guard?.(this.state, plan);
-    const nowMs = env.clock.nowMs();
-    this.#notBeforeMs = nowMs + Math.min(PACING.factor * (nowMs - startedMs), PACING.maxMs);
-    return plan;
+  /** Returns the plan if it has been applied. */
+  async #write(
+    previous: Plan | null,
+    needsRepair: boolean,
+    sweep: { hasDiffered: boolean } | null,
+  ): Promise<Plan | null> {
+    let plan: Plan | null | undefined;
+    try {
+      plan = this.planned.value;
+    } finally {
+      if (!plan && needsRepair) await this.#tables.restore(plan === null);
+    }
+    if (plan?.routing) this.#deps.monitor.changeCount('routes');
+    if (plan?.isProvisional && this.#tables.hasInheritedTables.value) {
+      this.#wait ??= Promise.withResolvers();
+      return null;
+    }
+    this.#endWait();
+    if (plan === null) return null;
+    try {
+      const { hasDiffered, ...write } = await untracked(() => this.#writeKernel(plan, previous));
+      if (sweep !== null) sweep.hasDiffered = hasDiffered;
+      const waitedMs = performance.now() - this.#follower.changedAtMs;
+      await this.#planner.onApplied?.(plan, previous, { ...write, waitedMs });
+      return plan;
+    } catch (error) {
+      if (!this.#planner.adaptToError?.(error)) throw error;
+      return await this.#write(previous, false, null);
+    }
   }
 
-  /** Plans from what is known so far, because nothing is left to wait for. */
-  #replaceFlushedTables(): Plan | null {
-    this.#state = { kind: 'inherited', hasTables: false };
-    try {
-      return this.#computePlan();
-    } finally {
-      this.#invalidate();
+  async #writeKernel(plan: Plan, previous: Plan | null) {
+    const { sysctl, netns, flushGuard } = this.#deps;
+    const isNew = plan !== previous || this.state.kind !== 'applied';
+    if (isNew) this.#pending.value = plan;
+    this.#updateGuards();
+    flushGuard.setRules(this, plan.afterFlush ?? []);
+    // The tables are written even if the kernel rejects the routes.
+    const [routes, tables] = await Promise.allSettled([
+      Promise.try(() => {
+        if (plan.sysctls) sysctl.writeAll(netns.host, plan.sysctls);
+        return this.#writeRoutes(plan.routing);
+      }),
+      this.#tables.write(plan),
+    ]);
+    if (tables.status === 'rejected') throw tables.reason;
+    if (routes.status === 'rejected') throw routes.reason;
+    if (isNew) this.#outcome.value = { kind: 'applied', plan };
+    this.#pending.value = null;
+    this.#updateGuards();
+    return { ...tables.value, hasDiffered: routes.value || tables.value.extent !== 'none' };
+  }
+
+  /** Returns whether the kernel's routes differed. */
+  #writeRoutes(spec: KernelPlan['routing']): boolean {
+    const { netns, monitor, routes } = this.#deps;
+    const purpose = this.#planner.routing;
+    if (purpose === undefined || spec === null) return false;
+    const written = { spec, hostChanges: spec ? monitor.changeCount('routes') : 0 };
+    if (isDeepStrictEqual(written, this.#routes)) return false;
+    this.#routes = null;
+    // The check keeps the mesh on the underlay, so it comes before any rule that could divert it.
+    const hasDiffered = spec
+      ? withNetlink(netns.host, (netlink) => syncPolicyRouting(netlink, spec, () => routes.check()))
+      : removePolicyRouting(netns.host, [purpose]);
+    if (hasDiffered) routes.check();
+    this.#routes = written;
+    return hasDiffered;
+  }
+
+  #updateGuards(): void {
+    for (const guard of this.#guards) {
+      guard.catchUp();
+      if (guard.failure !== null) throw guard.failure.error;
     }
+  }
+
+  #endWait(): void {
+    this.#wait?.resolve();
+    this.#wait = null;
   }
 }

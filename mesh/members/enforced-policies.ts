@@ -21,6 +21,7 @@
  */
 
 import * as z from 'zod';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Problem } from '../../lib/core/problem.ts';
@@ -121,6 +122,7 @@ export class EnforcedPolicies {
     this.#deps = deps;
     deps.members.subscribe(() => {
       this.#isStale = true;
+      announce(this, 'members');
     });
   }
 
@@ -129,11 +131,13 @@ export class EnforcedPolicies {
    * (status `lost`), which are not enforced.
    */
   get entries(): readonly SavedPolicy[] {
+    dependOn(this);
     return this.#state.entries;
   }
 
   /** The entries that this version does not understand. None of them is `lost`. */
   get unreadable(): ReadonlySet<SavedPolicy> {
+    dependOn(this);
     this.#unreadable ??= new Set(
       this.entries.filter((entry) => isEnforcedPolicy(entry) && !this.#format.isReadable(entry)),
     );
@@ -165,6 +169,7 @@ export class EnforcedPolicies {
   update(): void {
     const { members, log } = this.#deps;
     const { type, subjectOf } = this.#format;
+    dependOn(this, 'members');
     const isSynced = this.#deps.isSynced();
     if (!this.#isStale && isSynced === this.#wasSynced) return;
     this.#isStale = false;
@@ -281,6 +286,7 @@ export class EnforcedPolicies {
     if (JSON.stringify(state) === JSON.stringify(this.#state)) return;
     this.#state = state;
     this.#unreadable = null;
+    announce(this);
     this.#deps.onChange(state);
   }
 }

@@ -1,5 +1,6 @@
 /** Builds the router's context, and other partial fakes, so that the compiler checks them. */
 
+import { type FactsContext, FeatureFacts } from '../../features/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { Scope } from '../../lib/core/scope.ts';
 import type { RouterContext } from '../../router/context.ts';
@@ -29,7 +30,7 @@ type PartialFake<T> = T extends string | number | bigint | boolean | Uint8Array
 /** Lets the members that a test needs stand for a whole `T`. Unlike a cast, it notices renames. */
 export const fake = <T>(members: Fake<NoInfer<T>>): T => members as T;
 
-export type FullContext = RouterContext & Omit<FeatureContext, keyof RouterContext>;
+export type FullContext = RouterContext & Omit<FeatureContext, keyof RouterContext> & FactsContext;
 
 /**
  * Returns a context with the default options, empty state in memory and the given services.
@@ -46,6 +47,7 @@ export function testContext(given: Fake<FullContext> = {}): FullContext {
     store: new MemoryState(EMPTY_STATE),
     scope: new Scope(env.log),
     features,
+    facts: new FeatureFacts(),
     register: (feature) => void features.push(feature),
     isReady: () => true,
     isSynced: () => true,

@@ -91,21 +91,17 @@ export class ChangeConfirmer {
   }
 
   async #answer(to: PeerName, question: Extract<Message, { records: unknown }>): Promise<void> {
-    const { members, lans, host, localPeer } = this.#context;
+    const { members, host, localPeer } = this.#context;
     this.#openQuestions += 1;
     const hasChange = await this.#waitUntil(
       () =>
         question.records.every((id) => members?.store.records.has(id)) &&
         this.#versionOf(to) >= question.version,
     );
-    // The rules' sources can be routed networks, so the routes come first.
-    const isApplied = await lans
-      .check()
-      .then(() => host.reconciler.commit())
-      .then(
-        () => hasChange,
-        () => false,
-      );
+    const isApplied = await host.reconciler.commit().then(
+      () => hasChange,
+      () => false,
+    );
     this.#openQuestions -= 1;
     if (this.#context.scope.isStopping) return;
     this.#publishFault();

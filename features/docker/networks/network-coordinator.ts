@@ -12,8 +12,8 @@ import { toReverseLookupName } from '../../../dns/record-data.ts';
 import type { BootProtection } from '../../../host/boot/boot-rules.ts';
 import { TABLES } from '../../../host/firewall/layout.ts';
 import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
+import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import { parseComposeProject } from '../../../lib/core/compose-labels.ts';
 import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.ts';
@@ -51,7 +51,7 @@ export class NetworkCoordinator {
   routedAddresses: readonly string[] = [];
   readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
-  readonly #plan: ReconciledPlan<KernelPlan>;
+  readonly #plan: FormerPlan<KernelPlan>;
   /** Whether the previous router left tables, perhaps for networks on other hosts. */
   readonly #hasInheritedTables: boolean;
   readonly #protectAtBoot: (protection: BootProtection) => void;
@@ -87,7 +87,7 @@ export class NetworkCoordinator {
       this.directory.handleGrantsChanged();
       this.#plan.update();
     });
-    this.#plan = context.host.reconciler.add(context.scope, {
+    this.#plan = addFormerPlanner<KernelPlan>(context, context.scope, {
       name: 'firewall/Docker',
       what: 'the rules that close Docker networks to each other',
       tables: TABLES.dockerNetworks,

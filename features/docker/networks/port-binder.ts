@@ -11,8 +11,8 @@ import { TABLES } from '../../../host/firewall/layout.ts';
 import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.ts';
 import type { LinkState } from '../../../host/linux/link-state.ts';
+import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.ts';
 import { errorText, WeaveError } from '../../../lib/core/errors.ts';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
@@ -54,7 +54,7 @@ const MAX_UNIDENTIFIED_MS = 30_000;
 
 export class PortBinder {
   readonly #context: DockerContext;
-  readonly #plan: ReconciledPlan<KernelPlan>;
+  readonly #plan: FormerPlan<KernelPlan>;
   #gateway: GatewayBridge<GatewayBinding> = {
     name: DOCKER_GATEWAY_BRIDGE,
     address: null,
@@ -81,7 +81,7 @@ export class PortBinder {
 
   constructor(context: DockerContext) {
     this.#context = context;
-    this.#plan = context.host.reconciler.add(context.scope, {
+    this.#plan = addFormerPlanner<KernelPlan>(context, context.scope, {
       name: 'firewall/Docker ports',
       what: "the rules that stop Docker containers from using each other's addresses",
       tables: TABLES.dockerPorts,

@@ -5,8 +5,8 @@
 
 import { existsSync, rmSync } from 'node:fs';
 import { ROUTER_DNS_DSCP, TABLES } from '../../../host/firewall/layout.ts';
+import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { StateFileName } from '../../../lib/api/host-resource-names.ts';
 import type { ExitNodeReport } from '../../../lib/api/status-report.ts';
@@ -44,7 +44,7 @@ const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 
 export class ExitNodeService {
   readonly #context: GatewayContext;
-  readonly #plan: ReconciledPlan<KernelPlan>;
+  readonly #plan: FormerPlan<KernelPlan>;
   /** Keeps the marker file in step with the latest choice. */
   readonly #queue = new SerialQueue();
   /** The addresses advertised by each exit node (including this host), keyed by peer name. */
@@ -78,7 +78,7 @@ export class ExitNodeService {
     const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
     this.#selector = new ExitSelector(via, env.clock.nowMs());
     // The routes and nftables rules stay when the router stops, so that nothing bypasses them.
-    this.#plan = host.reconciler.add(scope, {
+    this.#plan = addFormerPlanner(context, scope, {
       name: EXIT_SUBJECT,
       what: 'the rules of the exit node, so Internet traffic may bypass it',
       tables: TABLES.exitNode.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6),

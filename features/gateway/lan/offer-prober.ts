@@ -8,6 +8,7 @@ import type { LanProber } from '../../../host/linux/lan-prober.ts';
 import type { LinkState } from '../../../host/linux/link-state.ts';
 import { NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
 import { nextBackoffMs } from '../../../lib/core/backoff.ts';
+import { announce, dependOn, derive } from '../../../lib/core/facts.ts';
 import { cidrContains, type Ip, ipFromBytes, parseCidr } from '../../../lib/core/ip.ts';
 import { Errno } from '../../../lib/sys/libc.ts';
 import { hasErrno } from '../../../lib/sys/netlink/netlink.ts';
@@ -28,6 +29,8 @@ const MAX_CANDIDATES = 16;
 export const SILENCE_MS = 8000;
 
 export class OfferProber {
+  /** This host's saved offers with the latest results. */
+  readonly localOffers = derive(() => this.#listOffers());
   readonly #context: GatewayContext;
   readonly #directory: RouteDirectory;
   readonly #prober: LanProber;
@@ -42,14 +45,21 @@ export class OfferProber {
     this.#directory = directory;
     this.#prober = prober;
     this.#survey = new LanSurvey(prober, () => context.env.clock.nowMs());
+    const { env, store, hasWaitedForPeers } = context;
+    const isNeeded = (): boolean => {
+      dependOn(this);
+      return hasWaitedForPeers() && store.state.routes.length + this.#monitors.size > 0;
+    };
+    const poll = () => this.poll().finally(() => announce(this));
+    context.scope.add('LAN survey', env.scheduler.everyWhile(isNeeded, 1000, 'LAN survey', poll));
     context.scope.add('LAN monitors', () => {
       for (const monitor of this.#monitors.values()) monitor.close();
     });
   }
 
-  /** Returns this host's saved offers with the latest results. */
-  localOffers(): LocalOffer[] {
+  #listOffers(): LocalOffer[] {
     const { store, localPeer } = this.#context;
+    dependOn(this);
     return store.state.routes.map((saved) => {
       const { network } = saved;
       const monitor = this.#monitors.get(network);
@@ -101,6 +111,7 @@ export class OfferProber {
         );
         store.update({ routes });
       }
+      announce(this);
       await this.#survey.run(network, link, otherGateways, monitor.suggestedTargets);
     }
   }

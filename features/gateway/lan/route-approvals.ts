@@ -12,6 +12,7 @@
 
 import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
+import { derive } from '../../../lib/core/facts.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
@@ -40,8 +41,7 @@ interface Approval {
 export class RouteApprovals {
   readonly #authority: PolicyAuthority;
   readonly #policies: EnforcedPolicies;
-  /** The parsed form of the readable entries in `#policies`. */
-  #approvals: readonly (Approval & SavedPolicy)[] = [];
+  readonly #parsed = derive(() => this.#parseEntries());
 
   constructor({ store, env }: GatewayContext, authority: PolicyAuthority) {
     this.#authority = authority;
@@ -59,12 +59,8 @@ export class RouteApprovals {
     this.#policies = new EnforcedPolicies(store.state.routeApprovals, format, {
       ...authority,
       log: env.log,
-      onChange: (routeApprovals) => {
-        store.update({ routeApprovals });
-        this.#parseEntries();
-      },
+      onChange: (routeApprovals) => store.update({ routeApprovals }),
     });
-    this.#parseEntries();
     env.health.watch(() => this.#policies.warnings);
   }
 
@@ -87,7 +83,6 @@ export class RouteApprovals {
 
   /** Lists the approved LANs, each with the gateways whose approval is valid. */
   listLans(): { cidr: Cidr; gateways: PeerName[] }[] {
-    this.update();
     return this.networks()
       .map((network) => ({
         cidr: parseRoutedNetwork(network),
@@ -221,8 +216,12 @@ export class RouteApprovals {
     );
   }
 
-  #parseEntries(): void {
-    this.#approvals = this.#policies.entries.flatMap((entry) => {
+  get #approvals(): readonly (Approval & SavedPolicy)[] {
+    return this.#parsed.value;
+  }
+
+  #parseEntries(): (Approval & SavedPolicy)[] {
+    return this.#policies.entries.flatMap((entry) => {
       const approval = parseApproval(entry.text);
       return approval === null || this.#policies.unreadable.has(entry)
         ? []

@@ -21,6 +21,8 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { createFactMap } from '../../../lib/core/facts.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import type { Ip } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { sh } from '../../../lib/core/shell.ts';
@@ -53,14 +55,11 @@ export class RouteDirectory {
   readonly approvals: RouteApprovals | null;
   readonly #context: GatewayContext;
   /** The record that each host has published, including this host. */
-  readonly #records = new Map<PeerName, RouteRecord>();
+  readonly #records = createFactMap<PeerName, RouteRecord>();
   readonly #startedAtMs: number;
-  /** The last time at which each gateway was reachable and had a published route record. */
-  readonly #lastSeenMs = new Map<PeerName, number>();
-  /**
-   * Tracks known gateways that are reachable but have not published a route record. Each value is
-   * the time at which the gateway was first seen in that state.
-   */
+  /** When each gateway stopped being reachable with a route record, or Infinity while it is. */
+  readonly #lostAtMs = createFactMap<PeerName, number>();
+  /** Since when each known gateway has been reachable without a route record. */
   readonly #noRecordSinceMs = new Map<PeerName, number>();
 
   constructor(context: GatewayContext) {
@@ -73,13 +72,9 @@ export class RouteDirectory {
     });
     this.approvals = authority && new RouteApprovals(context, authority);
     this.#startedAtMs = env.clock.nowMs();
-  }
-
-  /** Returns whether no route is published, saved or approved. It applies new approvals first. */
-  pollIsEmpty(): boolean {
+    const follower = env.scheduler.follow('the known gateways', () => this.update());
+    context.scope.add('known gateways', () => follower.stop());
     this.approvals?.update();
-    const saved = Object.keys(this.#context.store.state.knownGateways);
-    return this.#records.size + saved.length === 0 && !this.approvals?.networks().length;
   }
 
   /** Processes the latest records and approvals, and saves the gateways that they select. */
@@ -98,7 +93,6 @@ export class RouteDirectory {
     if (text === JSON.stringify(this.#records.get(localPeer) ?? EMPTY_RECORD)) return;
     this.#records.set(localPeer, record);
     mesh.records.publish(HOST_RECORD_TYPE.routes, 0, encodeUtf8(text));
-    this.#saveGateways();
   }
 
   /** Returns the approved networks and their gateways, as of the last update. */
@@ -184,7 +178,7 @@ export class RouteDirectory {
       const { addresses = [], offers = [] } = this.#records.get(name) ?? saved[key] ?? {};
       if (offers.length > 0 && this.#observeGateway(name))
         knownGateways[key] = { addresses, offers };
-      else for (const times of [this.#lastSeenMs, this.#noRecordSinceMs]) times.delete(name);
+      else for (const times of [this.#lostAtMs, this.#noRecordSinceMs]) times.delete(name);
     }
     if (!isDeepStrictEqual(knownGateways, saved)) store.update({ knownGateways });
 
@@ -207,14 +201,16 @@ export class RouteDirectory {
     const { mesh, env, isSynced } = this.#context;
     const nowMs = env.clock.nowMs();
     const isReachable = mesh.canReach(name);
-    if (isReachable && this.#records.has(name)) this.#lastSeenMs.set(name, nowMs);
+    if (isReachable && this.#records.has(name)) this.#lostAtMs.set(name, Infinity);
+    else if (this.#lostAtMs.get(name) === Infinity) this.#lostAtMs.set(name, nowMs);
     // A reachable gateway may have no route record because it has just restarted, or because it was
     // reinstalled and is no longer a gateway. Wait for the grace period to tell the two apart.
     const blankSinceMs = this.#noRecordSinceMs.get(name) ?? nowMs;
     if (isReachable && !this.#records.has(name) && isSynced())
       this.#noRecordSinceMs.set(name, blankSinceMs);
     else this.#noRecordSinceMs.delete(name);
-    const isBlank = this.#noRecordSinceMs.has(name) && nowMs - blankSinceMs >= GATEWAY_GRACE_MS;
+    const isBlank =
+      this.#noRecordSinceMs.has(name) && hasPassed(env.clock, blankSinceMs + GATEWAY_GRACE_MS);
     const hasLeft = mesh.isRemoved(name) || ['left', 'removed'].includes(mesh.peerState(name));
     return !isBlank && !hasLeft;
   }
@@ -256,8 +252,8 @@ export class RouteDirectory {
     const all = Object.entries(store.state.knownGateways).flatMap(([key, advertisement]) => {
       const name = parsePeerName(key);
       const { addresses, offers } = advertisement;
-      const isPresent =
-        env.clock.nowMs() - (this.#lastSeenMs.get(name) ?? this.#startedAtMs) < GATEWAY_GRACE_MS;
+      const lostAtMs = this.#lostAtMs.get(name) ?? this.#startedAtMs;
+      const isPresent = !hasPassed(env.clock, lostAtMs + GATEWAY_GRACE_MS);
       return offers.map((offer) => {
         return { name, addresses, offer, isAvailable: isPresent && offer.isActive };
       });

@@ -1,11 +1,9 @@
 /**
- * Implements `weave route`, which routes traffic to LANs behind other hosts. Each check reads a
- * snapshot of the host and of the advertisements, computes a `RoutePlan` from it, and applies the
- * plan. Queries change nothing.
+ * Implements `weave route`, which routes traffic to LANs behind other hosts. Commands only
+ * change the stored state, from which a `RoutePlan` follows.
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { BootProtection } from '../../../host/boot/boot-rules.ts';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.ts';
 import { isDefaultRoute } from '../../../host/linux/link-state.ts';
 import {
@@ -14,20 +12,17 @@ import {
   type LanRouteChangeRequest,
 } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { isDockerBridge } from '../../../lib/core/containers.ts';
-import { errorText } from '../../../lib/core/errors.ts';
-import { deferFirewallError } from '../../../lib/core/io/commit-barrier.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
-import { SerialQueue } from '../../../lib/core/promises.ts';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.ts';
 import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.ts';
-import type { GatewayState } from '../state.ts';
 import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.ts';
 import { OfferProber } from './offer-prober.ts';
 import { describeLanRouteStatus, diagnoseRoute } from './route-diagnostics.ts';
 import { RouteDirectory } from './route-directory.ts';
 import { chooseRoute, EMPTY_PLAN, planRoutes, type RoutePlan } from './route-plan.ts';
-import { WorkloadLanRoutes } from './workload-routes.ts';
+import { followWorkloadRoutes } from './workload-routes.ts';
 
 const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
@@ -39,56 +34,55 @@ export interface PingRules {
 
 export class LanRouteService {
   readonly directory: RouteDirectory;
-  /** The latest plan, which may still have to be applied. */
-  plan = EMPTY_PLAN;
   readonly #context: GatewayContext;
   readonly #prober: LanProber;
   readonly #offerProber: OfferProber;
-  readonly #protectAtBoot: (protection: BootProtection) => void;
-  readonly #queue = new SerialQueue();
-  /** The inputs of the latest plan, or null unless it has been applied completely. */
-  #appliedInputs: string | null = null;
-  /** The value of `isSynced` if the latest check succeeded and found no routes, otherwise null. */
-  #syncedWhenIdle: boolean | null = null;
+  readonly #plan = derive(() => this.#computePlan());
   /** Whether this process has planned a route, so that it knows what the routing table holds. */
-  #hasPlannedRoutes = false;
-  #forwardsForPublications = false;
+  readonly #hasPlannedRoutes = new OwnedFact(false);
 
-  /**
-   * Restores the saved routes, and starts the periodic checks. This must precede the first firewall
-   * update, which would otherwise remove the rules that existing connections depend on.
-   */
+  /** This must precede the host's first firewall plan, which needs the saved routes' rules. */
   constructor(context: GatewayContext) {
-    const { env, scope, hostDeps, hasWaitedForPeers } = context;
+    const { env, scope, host, hostDeps, facts, hasWaitedForPeers } = context;
     this.#context = context;
-    this.#protectAtBoot = context.host.bootProtector.register('LAN routes');
     this.directory = new RouteDirectory(context);
     this.#prober = createLanProber(hostDeps.netns.host);
     this.#offerProber = new OfferProber(context, this.directory, this.#prober);
     env.health.watch(() => this.plan.problems);
-    this.directory.approvals?.update();
-    this.#planAndApply(false).catch((error: unknown) =>
-      env.log.warn('failed to restore the firewall rules for routes', { error: errorText(error) }),
-    );
-    const workloads = new WorkloadLanRoutes(context, this.plan.statuses.length > 0);
-    const syncWorkloads = () => workloads.sync(this.plan.workloadNetworks);
-    const stopChecks = [
-      env.scheduler.every(500, 'LAN route check', () =>
-        this.#syncedWhenIdle === context.isSynced() && this.#isIdle() ? undefined : this.check(),
-      ),
-      env.scheduler.every(500, 'workload LAN routes', () =>
-        workloads.needsSync(this.plan.workloadNetworks) && hasWaitedForPeers()
-          ? this.#queue.run('workloads', syncWorkloads)
-          : undefined,
-      ),
-      env.scheduler.every(1000, 'LAN survey', async () => {
-        if (hasWaitedForPeers()) await this.#offerProber.poll();
-      }),
-    ];
-    scope.add('LAN routes', () => {
-      for (const stop of stopChecks) stop();
-      return Promise.all(['host', 'workloads'].map((key) => this.#queue.run(key, async () => {})));
+    facts.approvedLans.provide(() => this.directory.approvals?.listLans() ?? []);
+    facts.offeredLans.provide(() => this.directory.listOffers());
+    facts.routedLans.provide(() => this.plan.routedNetworks);
+    host.facts.lans.provide(() => this.plan.firewall);
+    host.facts.forwardingDevices.provide(() => this.#listForwardingDevices());
+    host.reconciler.add(scope, {
+      name: 'routes',
+      what: 'the routes to LANs',
+      routing: 'lan',
+      protectsAtBoot: true,
+      plan: () => {
+        const { routing, firewall, record, statuses } = this.plan;
+        const atBoot = hasWaitedForPeers() ? { networks: firewall.remoteLans ?? [] } : null;
+        const lines = statuses.map(describeLanRouteStatus);
+        if (routing?.routes.length === 0 && !routing.keepsExistingRoutes)
+          return { atBoot, record, lines };
+        const spec = routing && hostDeps.ip.compileLanRoutes(hostDeps.netns.host, routing);
+        return { atBoot, record, lines, routing: spec };
+      },
+      onApplied: ({ routing, record, lines }, previous) => {
+        if (routing !== null) this.#hasPlannedRoutes.value = true;
+        for (const route of new Set(lines).difference(new Set(previous?.lines)))
+          env.log.info('LAN route changed', { route });
+        // Other hosts may send traffic as soon as they have the record.
+        return host.settleFirewall().then(() => this.directory.publish(record));
+      },
     });
+    const networks = derive(() => this.plan.workloadNetworks);
+    followWorkloadRoutes(context, networks, this.plan.statuses.length > 0);
+  }
+
+  /** The plan for the current facts, which the kernel may not have yet. */
+  get plan(): RoutePlan {
+    return this.#plan.value;
   }
 
   /**
@@ -97,15 +91,13 @@ export class LanRouteService {
    * @throws {RequestError} If the network is invalid, this host cannot be its gateway, or the
    *   change needs an admin.
    */
-  async change(request: LanRouteChangeRequest): Promise<LanRouteChangeReply> {
+  change(request: LanRouteChangeRequest): LanRouteChangeReply {
     const { store } = this.#context;
     // Approvals that have just arrived from other hosts must not count as this request's change.
     this.directory.approvals?.update();
     const before = { ...store.state };
     const isSigned = this.#saveRequest(request);
-    const changed = !isDeepStrictEqual(before, { ...store.state });
-    await this.check().catch(deferFirewallError);
-    return { changed, isSigned };
+    return { changed: !isDeepStrictEqual(before, { ...store.state }), isSigned };
   }
 
   /** Validates a command, and records it in the state. Returns whether an approval was signed. */
@@ -181,93 +173,44 @@ export class LanRouteService {
     return isSigned;
   }
 
-  /** Keeps IP forwarding enabled from the uplinks to the overlay, for a server of publications. */
-  setForwardsForPublications(isNeeded: boolean): Promise<void> {
-    this.#forwardsForPublications = isNeeded;
-    return this.check();
-  }
-
-  /** Plans and applies the routes, if anything that they depend on has changed. */
-  check(): Promise<void> {
-    return this.#queue.run('host', async () => {
-      this.directory.update();
-      const inputs = this.#serialiseInputs();
-      const isApplied = inputs === this.#appliedInputs;
-      this.#syncedWhenIdle = isApplied && this.#isIdle() ? this.#context.isSynced() : null;
-      if (isApplied) return;
-      this.#appliedInputs = null;
-      const plan = await this.#planAndApply(this.#context.hasWaitedForPeers());
-      this.directory.publish(plan.record);
-      this.#appliedInputs = inputs;
-    });
-  }
-
-  /** Serialises the inputs of a plan that are cheap enough to read twice a second. */
-  #serialiseInputs(): string {
-    const { host, hostDeps, store, isSynced, hasWaitedForPeers } = this.#context;
-    const { routeChoices, isExitNode, exitNode } = store.state;
+  #computePlan(): RoutePlan {
+    const { config, store, host, localPeer, isSynced, hasWaitedForPeers } = this.#context;
     const { networks, selections } = this.directory.select();
-    return JSON.stringify([
-      [isSynced(), hasWaitedForPeers(), networks, [...selections]],
-      [routeChoices, isExitNode, exitNode, this.#forwardsForPublications],
-      this.#offerProber.localOffers(),
-      listExposedCidrs(this.#context),
-      this.#isUnused() || [hostDeps.monitor.changeCount('anything'), host.forwardsIpv4],
-    ]);
-  }
-
-  /** Returns whether the applied plan is empty whatever the host's interfaces and routes are. */
-  #isUnused(): boolean {
-    const { routes, isExitNode, exitNode } = this.#context.store.state;
-    const hasLans = this.plan.statuses.length + routes.length > 0;
-    return !hasLans && !isExitNode && exitNode === null && !this.#forwardsForPublications;
-  }
-
-  #isIdle(): boolean {
-    return this.#context.hasWaitedForPeers() && this.#isUnused() && this.directory.pollIsEmpty();
-  }
-
-  /** Computes a plan, installs its routes and queues the firewall update, all before it returns. */
-  async #planAndApply(hasWaited: boolean): Promise<RoutePlan> {
-    const { host, hostDeps, store } = this.#context;
+    const localOffers = this.#offerProber.localOffers.value;
+    const hasWaited = hasWaitedForPeers();
+    const mayClearRoutes = this.#hasPlannedRoutes.value || isSynced();
+    // A host without routes does not depend on its interfaces.
+    if (networks.length + localOffers.length === 0 && !store.state.isExitNode) {
+      const routing = hasWaited && mayClearRoutes ? { routes: [], sources: [] } : null;
+      return { ...EMPTY_PLAN, routing };
+    }
     const snapshot = this.#readHostSnapshot();
-    // This cannot be part of the plan, because the plan depends on whether it succeeds.
-    const devices = listForwardingDevices(snapshot, this.#forwardsForPublications, store.state);
-    const forwarding = host.setForwarding(devices);
-    const apply = async (): Promise<RoutePlan> => {
-      const plan = this.#updatePlan(snapshot, hasWaited);
-      if (plan.routing !== null && hostDeps.ip.syncLanRoutes(hostDeps.netns.host, plan.routing))
-        host.routes.check();
-      await host.setLans(plan.firewall);
-      return plan;
-    };
-    const [plan] = await Promise.all([apply(), forwarding]);
-    if (hasWaited) this.#protectAtBoot({ networks: plan.firewall.remoteLans ?? [] });
-    return plan;
-  }
-
-  #updatePlan(host: HostSnapshot, hasWaited: boolean): RoutePlan {
-    const { config, store, env, localPeer } = this.#context;
-    const before = new Set(this.plan.summary);
-    this.plan = planRoutes({
-      ...this.directory.select(),
+    return planRoutes({
+      ...{ networks, selections, localOffers, hasWaited, mayClearRoutes },
       self: localPeer,
-      host,
-      dockerAddresses: host.links
+      host: snapshot,
+      dockerAddresses: snapshot.links
         .filter(({ name }) => isDockerBridge(name, config.dockerBridges))
         .flatMap(({ addresses }) => addresses),
-      isForwarding: this.#context.host.forwardsIpv4,
+      isForwarding: host.forwardsIpv4,
       settings: store.state,
-      localOffers: this.#offerProber.localOffers(),
-      hasWaited,
-      mayClearRoutes: this.#hasPlannedRoutes || this.#context.isSynced(),
       nicknameOf: (peer) => this.directory.nicknameOf(peer),
     });
-    this.#hasPlannedRoutes ||= this.plan.routing !== null;
-    for (const route of this.plan.statuses.map(describeLanRouteStatus)) {
-      if (!before.has(route)) env.log.info('LAN route changed', { route });
-    }
-    return this.plan;
+  }
+
+  /** Returns null unless the host offers or accepts a route, uses an exit node or is a server. */
+  #listForwardingDevices(): string[] | null {
+    const { store, facts } = this.#context;
+    const { routes, routeChoices, isExitNode, exitNode } = store.state;
+    const needsUplinks = isExitNode || facts.servesPublications.value;
+    const isClient = exitNode !== null || Object.values(routeChoices).includes('accept');
+    if (routes.length === 0 && !needsUplinks) return isClient ? [] : null;
+    const host = this.#readHostSnapshot();
+    const lans = routes.flatMap(
+      ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
+    );
+    const uplinks = needsUplinks ? host.routes.filter(isDefaultRoute) : [];
+    return [...lans.map(({ name }) => name), ...uplinks.flatMap(({ device }) => device || [])];
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
@@ -299,22 +242,4 @@ export class LanRouteService {
       ],
     };
   }
-}
-
-/**
- * Returns the LAN interfaces and uplinks that must forward. Returns null unless the host offers a
- * route, has accepted one, uses an exit node or serves a publication.
- */
-function listForwardingDevices(
-  host: HostSnapshot,
-  isServer: boolean,
-  { routes, routeChoices, isExitNode, exitNode }: GatewayState,
-): string[] | null {
-  const isClient = exitNode !== null || Object.values(routeChoices).includes('accept');
-  if (routes.length === 0 && !isExitNode && !isClient && !isServer) return null;
-  const lans = routes.flatMap(
-    ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
-  );
-  const uplinks = isExitNode || isServer ? host.routes.filter(isDefaultRoute) : [];
-  return [...lans.map(({ name }) => name), ...uplinks.flatMap(({ device }) => device || [])];
 }

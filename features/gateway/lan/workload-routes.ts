@@ -15,6 +15,8 @@ import {
   type RouteState,
 } from '../../../host/linux/link-state.ts';
 import { errorText } from '../../../lib/core/errors.ts';
+import type { Fact } from '../../../lib/core/facts.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,69 +25,51 @@ import {
   networkOf,
   parseCidr,
 } from '../../../lib/core/ip.ts';
-import type { Problem } from '../../../lib/core/problem.ts';
-import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
 import { type GatewayContext, listExposedCidrs } from '../context.ts';
 
-/** The number of `sync` calls after which workloads are rescanned even if nothing has changed. */
-const MAX_IDLE_SYNCS = 60;
+/** The kernel does not tell this host when a workload changes its own routes. */
+const RESCAN_INTERVAL_MS = 30_000;
 
-export class WorkloadLanRoutes {
-  readonly #context: GatewayContext;
-  #mayHaveRoutes: boolean;
-  #lastInputs = '';
-  #idleSyncs = 0;
-  /**
-   * The bridge ports for which the last scan failed. A first failure has no problem, because the
-   * workload may just be exiting.
-   */
-  #failures: ReadonlyMap<string, Problem | null> = new Map();
+/**
+ * Keeps routes to `networks` in each workload, and removes those that are no longer needed.
+ * @param wasInUse Whether the previous router may have installed routes in workloads.
+ */
+export function followWorkloadRoutes(
+  context: GatewayContext,
+  networks: Fact<readonly Cidr[]>,
+  wasInUse: boolean,
+): void {
+  const { env, scope, hostDeps, hasWaitedForPeers } = context;
+  let mayHaveRoutes = wasInUse;
+  const follower = env.scheduler.follow('the LAN routes of workloads', async () => {
+    const wanted = networks.value;
+    if (!hasWaitedForPeers() || (wanted.length === 0 && !mayHaveRoutes)) return;
+    hostDeps.monitor.changeCount('interfaces');
+    hasPassed(env.clock, env.clock.nowMs() + RESCAN_INTERVAL_MS);
+    mayHaveRoutes = true;
+    await installRoutes(context, wanted, listExposedCidrs(context));
+    mayHaveRoutes = wanted.length > 0;
+  });
+  scope.add('LAN routes of workloads', () => follower.stop());
+}
 
-  /** @param mayHaveRoutes Whether the previous router may have installed routes in workloads. */
-  constructor(context: GatewayContext, mayHaveRoutes: boolean) {
-    this.#mayHaveRoutes = mayHaveRoutes;
-    this.#context = context;
-    context.env.health.watch(() =>
-      [...this.#failures.values()].filter((problem) => problem !== null),
-    );
-  }
-
-  needsSync(networks: readonly Cidr[]): boolean {
-    return networks.length > 0 || this.#mayHaveRoutes;
-  }
-
-  /**
-   * Installs routes to `networks` in each workload, and removes LAN routes that are no longer
-   * needed. Call this twice a second. Two consecutive failures for a workload raise a health
-   * warning.
-   */
-  async sync(networks: readonly Cidr[]): Promise<void> {
-    if (!this.needsSync(networks)) return;
-    const { host, hostDeps } = this.#context;
-    const exposed = listExposedCidrs(this.#context);
-    const { ip, netns } = hostDeps;
-    const inputs = JSON.stringify([networks, exposed, hostDeps.monitor.changeCount('interfaces')]);
-    if (inputs === this.#lastInputs && ++this.#idleSyncs < MAX_IDLE_SYNCS) return;
-    const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
-    const failures = new Map<string, Problem | null>();
-    for (const path of new Set(workloads.map(({ netnsPath }) => netnsPath))) {
-      const interfaces = workloads.filter(({ netnsPath }) => netnsPath === path);
-      try {
-        using handle = netns.open(path);
-        ip.syncLanRoutes(handle, planRoutes(interfaces, ip.routes(handle), networks, exposed));
-      } catch (error) {
-        for (const { portName, target } of interfaces) {
-          const text = `failed to install LAN routes in ${target}: ${errorText(error)}`;
-          const problem = OPERATION_FAILED.create(`routes/workload/${target}`, text);
-          failures.set(portName, this.#failures.has(portName) ? problem : null);
-        }
-      }
+/** @throws After it has tried every workload, if one has failed. */
+async function installRoutes(
+  { host, hostDeps: { ip, netns } }: GatewayContext,
+  networks: readonly Cidr[],
+  exposed: readonly Cidr[],
+): Promise<void> {
+  const workloads = (await host.attachments()).filter(({ isUp }) => isUp);
+  const failures: string[] = [];
+  for (const [path, interfaces] of Map.groupBy(workloads, ({ netnsPath }) => netnsPath)) {
+    try {
+      using handle = netns.open(path);
+      ip.syncLanRoutes(handle, planRoutes(interfaces, ip.routes(handle), networks, exposed));
+    } catch (error) {
+      failures.push(`in ${interfaces[0]?.target}: ${errorText(error)}`);
     }
-    this.#failures = failures;
-    this.#lastInputs = [...failures.values()].includes(null) ? '' : inputs;
-    this.#idleSyncs = 0;
-    this.#mayHaveRoutes = networks.length + failures.size > 0;
   }
+  if (failures.length > 0) throw new Error(failures.join('; '));
 }
 
 /** Plans the routes for one namespace, given its overlay interfaces and its main routing table. */

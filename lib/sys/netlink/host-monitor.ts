@@ -8,6 +8,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import { SysError } from '../../core/errors.ts';
+import { announce, dependOn, untracked } from '../../core/facts.ts';
+import { outsideRequests } from '../../core/io/commit-barrier.ts';
 import { waitReadable } from './netlink-event-socket.ts';
 import { NftablesEvents, type NftablesTableChange } from './nftables-events.ts';
 import { readNftablesGeneration } from './nftables-listing.ts';
@@ -17,9 +19,13 @@ import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetli
 /**
  * - `interfaces`: any interface or address.
  * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
- * - `anything`: those, every route that the filter passes, and the ruleset.
+ * - `routes`: the paths, every routing rule, and every route that the filter passes.
+ * - `anything`: all of those, and the ruleset.
+ *
+ * Each topic is a fact (../../core/facts.ts).
  */
-export type HostTopic = 'interfaces' | 'paths' | 'anything';
+export type HostTopic = (typeof TOPICS)[number];
+const TOPICS = ['interfaces', 'paths', 'routes', 'anything'] as const;
 
 export interface HostInterfaces {
   /** In the order of their indexes. */
@@ -40,6 +46,8 @@ type TableListener = (changes: readonly NftablesTableChange[] | null) => void;
 const WAIT_MS = 60_000;
 /** The pause after a socket could not be read. */
 const RETRY_MS = 100;
+/** Changes come in bursts, such as the steps of a container's start, which readers see as one. */
+const BURST_MS = 50;
 /** Listing all interfaces is faster than reading more than this many one by one. */
 const MAX_SINGLE_READS = 64;
 
@@ -56,7 +64,8 @@ export class HostMonitor {
   readonly #enter: <T>(work: () => T) => T;
   readonly #listeners = new Map<() => void, HostTopic>();
   readonly #tableListeners = new Set<TableListener>();
-  readonly #counts: Record<HostTopic, number> = { interfaces: 0, paths: 0, anything: 0 };
+  readonly #counts: Record<HostTopic, number> = { interfaces: 0, paths: 0, routes: 0, anything: 0 };
+  readonly #unannounced = new Set<HostTopic>();
   readonly #unpublished = new Set<HostTopic>();
   #sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents } | null = null;
   #wait: Promise<void> = Promise.resolve();
@@ -90,6 +99,7 @@ export class HostMonitor {
 
   /** Returns a number that differs from the previous result if the topic has changed since. */
   changeCount(topic: HostTopic): number {
+    dependOn(this, topic);
     if (this.#sockets === null) return ++this.#counts[topic];
     try {
       this.#readRouteEvents();
@@ -104,9 +114,11 @@ export class HostMonitor {
 
   /**
    * Returns the interfaces as they are now. Its cost barely depends on the number of workloads.
+   * @param topic The changes on which the caller depends.
    * @throws {SysError} If a netlink request fails.
    */
-  interfaces(): HostInterfaces {
+  interfaces(topic: 'interfaces' | 'paths' = 'interfaces'): HostInterfaces {
+    dependOn(this, topic);
     this.#readRouteEvents();
     using netlink = this.#enter(() => new RouteNetlink());
     const links = this.#refreshLinks(netlink);
@@ -128,6 +140,16 @@ export class HostMonitor {
     const value = this.#ruleset.values.get(key) ?? this.#enter(read);
     this.#ruleset.values.set(key, value);
     return value;
+  }
+
+  /** Announces the changes that have happened so far, without waiting for their burst to end. */
+  announceChanges(): void {
+    if (this.#sockets !== null) untracked(() => this.changeCount('anything'));
+    const topics = [...this.#unannounced];
+    this.#unannounced.clear();
+    outsideRequests(() => {
+      for (const topic of topics) announce(this, topic);
+    });
   }
 
   /** Passes the changes to nftables that have happened so far to their listeners. */
@@ -175,7 +197,7 @@ export class HostMonitor {
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
       if (this.#staleLinks.size > MAX_SINGLE_READS) this.#links = null;
-      this.#noteChange(subject === 'route' ? 'anything' : 'interfaces');
+      this.#noteChange(subject === 'route' ? 'routes' : 'interfaces');
       if (affectsPaths) this.#noteChange('paths');
     }
   }
@@ -192,7 +214,13 @@ export class HostMonitor {
 
   #noteChange(topic: HostTopic): void {
     if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
-    for (const each of [topic, 'anything'] as const) {
+    if (this.#unannounced.size === 0) setTimeout(() => this.announceChanges(), BURST_MS).unref();
+    for (const each of new Set([
+      topic,
+      topic === 'paths' ? 'routes' : topic,
+      'anything',
+    ] as const)) {
+      this.#unannounced.add(each);
       this.#counts[each] += 1;
       this.#unpublished.add(each);
     }
@@ -218,7 +246,7 @@ export class HostMonitor {
   }
 
   #raiseCounts(): void {
-    for (const topic of ['interfaces', 'paths', 'anything'] as const) this.#counts[topic] += 1;
+    for (const topic of TOPICS) this.#counts[topic] += 1;
   }
 
   async #listen(sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents }) {

@@ -16,7 +16,13 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
   return {
     ...real,
     ip: { ...real.ip, links: () => [], link: () => null, change: ignore },
-    monitor: fake({ subscribe: () => async () => {}, changeCount: () => 0 }),
+    monitor: fake({
+      subscribe: () => async () => {},
+      changeCount: () => 0,
+      announceChanges: ignore,
+      dispatchTableChanges: ignore,
+      sweep: () => false,
+    }),
     netns: { ...real.netns, loadModule: ignore },
     sysctl: { exists: () => false, read: () => null, writeAll: ignore, retryFailedWrites: ignore },
     nft: {
@@ -44,8 +50,9 @@ export const IDLE_RECONCILER: Pick<Reconciler, 'add'> = {
     fake<ReconciledPlan<Plan>>({
       state: { kind: 'inherited', hasTables: false },
       problem: null,
-      update: () => {},
-      poll: () => {},
+      pending: null,
+      guard: (update) => update(),
+      settle: async () => {},
       commit: async () => {},
     }),
 };

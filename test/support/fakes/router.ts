@@ -103,19 +103,17 @@ export class FakeRouter {
       ...createGatewayRoutes(
         fake({
           lans: {
-            change: async ({ action, network }) => {
+            change: ({ action, network }) => {
               if (network !== EXIT_ROUTE && ['add', 'remove', 'accept', 'decline'].includes(action))
                 parseRoutedNetwork(network);
               return { changed: true, isSigned: false };
             },
-            directory: { list: () => [], update: () => {} },
+            directory: { list: () => [] },
             diagnose: async () => [],
-            check: async () => {},
           },
           exitNode: { check: async () => {} },
         }),
         null,
-        () => {},
       ),
       ...createAllowRuleRoutes({
         confirm: async () => ({ count: 0, unconfirmed: [] }),

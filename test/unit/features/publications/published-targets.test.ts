@@ -11,6 +11,7 @@ import type { PublicationList } from '../../../../features/publications/publicat
 import { PublicationService } from '../../../../features/publications/publication-service.ts';
 import { PublicationTester } from '../../../../features/publications/publication-tester.ts';
 import { verdictOf } from '../../../../features/publications/verdict.ts';
+import type { FormerPlanner } from '../../../../host/reconciler/former-planner.ts';
 import type { KernelPlan, Planner } from '../../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../../host/reconciler/reconciled-plan.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
@@ -91,7 +92,7 @@ test("a host's published port stays guarded while its address is off the bridge"
       routes: { exposedCidrs: () => exposed },
       reconciler: {
         add<Plan extends KernelPlan>(_scope: unknown, planner: Planner<Plan>) {
-          updateGuard = () => planner.guard?.(state, null);
+          updateGuard = () => (planner as FormerPlanner<Plan>).guard?.(state, null);
           return { state } as ReconciledPlan<Plan>;
         },
       },

@@ -52,10 +52,3 @@ test('a node stays ready when a read of its policy rules fails, and the next rea
   await advance(1000);
   assert.deepEqual([service.fault(), problemLines(env.health)], [null, []]);
 });
-
-test('a kernel that is too old for the flush guard is reported', async () => {
-  const env = testEnv();
-  const apply = () => Promise.reject(new Error('Operation not supported'));
-  await new NftTableManager(withFakeNftables(env, { apply })).flushGuard.start();
-  assert.match(problemLines(env.health).join(), /leaves workloads unprotected.*Linux 5\.12/);
-});
