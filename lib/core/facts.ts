@@ -29,7 +29,6 @@ type Comparison<T> = (a: T, b: T) => boolean;
 const EVERYTHING = {};
 /** The derived facts whose function has thrown. The cause, such as a lack of memory, may pass. */
 const FAILURES = {};
-const FAILURE_MEMORY_MS = 100;
 
 /**
  * Makes the running function depend on an object's own state, or on the part of it that `key`
@@ -51,6 +50,11 @@ export function announceAll(source: object): void {
 /** Makes every function run again, in case one has read something that is not a fact. */
 export function doubtAllFacts(): void {
   announce(EVERYTHING);
+}
+
+/** Lets the derived facts whose function has thrown try again. */
+export function forgetFailures(): void {
+  announce(FAILURES);
 }
 
 /** Reads facts without depending on them. */
@@ -97,8 +101,7 @@ export function derive<T>(compute: () => T, isSame: Comparison<T> = isDeepStrict
       const value = compute();
       return before && 'value' in before && isSame(before.value, value) ? before : { value };
     } catch (error) {
-      dependOn(FAILURES, outcome);
-      setTimeout(() => announce(FAILURES, outcome), FAILURE_MEMORY_MS).unref();
+      dependOn(FAILURES);
       return { error };
     }
   });

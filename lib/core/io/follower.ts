@@ -7,7 +7,7 @@
  */
 import { nextBackoffMs } from '../backoff.ts';
 import { WeaveError } from '../errors.ts';
-import { TrackedFunction } from '../facts.ts';
+import { forgetFailures, TrackedFunction } from '../facts.ts';
 import { RequestGroup } from './commit-barrier.ts';
 
 const RETRY_BACKOFF = { firstMs: 50, maxMs: 10_000 };
@@ -68,6 +68,7 @@ export class Follower {
   /** Starts a run now if one is due, unless one is in progress. */
   catchUp(): void {
     if (this.#running !== null || this.#isStopped) return;
+    if (this.failure !== null) forgetFailures();
     this.#cancelTimers();
     const [due, waiters] = [this.#due, this.#waiters];
     [this.#due, this.#waiters] = [null, null];
