@@ -4,6 +4,7 @@ import { isNameRefused, listMissingGrants, reservesUngrantedName } from './expec
 import { expectInternet, expectPublication, listPublishedTargets } from './expected-traffic.ts';
 import type { Limit } from './limits.ts';
 import {
+  canConnect,
   type Host,
   hostById,
   isAdmin,
@@ -14,6 +15,7 @@ import {
   type Publication,
   type Rule,
   reachableFrom,
+  runningMembers,
   workloadsOn,
 } from './model.ts';
 import {
@@ -73,7 +75,11 @@ function listProblems(model: Model, host: Host, command: HealthCommand): Expecte
     .map(({ id }) => problem(`the port of ${id} is down`, 'bridge-misconfigured'));
   if (host.role === 'removed') {
     // A host that missed its removal may only see that its peers refuse it.
-    return [problem('this host was removed', 'not-a-member', 'membership-mismatch'), ...downPorts];
+    const codes = ['not-a-member', 'membership-mismatch'];
+    // If none of them runs, it may only see that they are gone.
+    if (runningMembers(model).every((member) => !canConnect(model, host, member)))
+      codes.push(...UNREACHABLE_CODES);
+    return [problem('this host was removed', ...codes), ...downPorts];
   }
   // A host that knows of its expiry reports that instead of its connections.
   const expiry = mayHaveExpired(model, host) ? ['not-a-member'] : [];
