@@ -130,11 +130,11 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
     {
       ...{ ...context, sleeve, lans, listLans, docker, listPublications },
       listPlacedNames: () => (context.members ? listPlacedNames(context.members) : []),
-      listNonClients: () => listNonClients({ ...context, listLans }),
+      listNonClients: () => listNonClients(context),
     },
     enforcement,
   );
-  const publications = startPublications({ ...context, sleeve, listLans, portRules }, published);
+  const publications = startPublications({ ...context, sleeve, portRules }, published);
   context.register({ routes: createGatewayRoutes(gateway, rules) });
   const membership = startMembership(context, {
     rules,

@@ -22,8 +22,6 @@ export interface PublicationsContext
   extends FeatureContext<unknown, PublicationsState>,
     FactsContext {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
-  /** The networks that gateways route into the overlay. */
-  readonly listLans: () => readonly { readonly cidr: Cidr }[];
   /** The access rules of features/access. */
   readonly portRules: {
     judge(address: Ip, ports: Ports): PortAccess;
@@ -41,18 +39,18 @@ export type MemberContext = PublicationsContext & { readonly authority: PolicyAu
 
 export type ListContext = Pick<MemberContext, 'authority' | 'store' | 'env' | 'names' | 'host'>;
 
-type NetworksContext = Pick<PublicationsContext, 'config' | 'host' | 'hostDeps' | 'listLans'>;
+type NetworksContext = Pick<PublicationsContext, 'config' | 'host' | 'hostDeps' | 'facts'>;
 
 /** Lists the overlay's subnets, and the networks that gateways route into it. */
 export const listInternalNetworks = ({
   config,
   host,
   hostDeps,
-  listLans,
+  facts,
 }: NetworksContext): Cidr[] => [
   ...host.routes.exposedCidrs(),
   ...hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]),
-  ...listLans().map(({ cidr }) => cidr),
+  ...facts.approvedLans.value.map(({ cidr }) => cidr),
 ];
 
 /** Lists the networks of both families whose addresses never belong to a client. */

@@ -1,7 +1,8 @@
 /** The entry point of `weave publish`, which leads a server's public ports to another host. */
 
 import type { FeatureContext } from '../../workloads/context.ts';
-import { isReportedHere, type PublicationsContext } from './context.ts';
+import type { FactsContext } from '../facts.ts';
+import { isReportedHere, listNonClients, type PublicationsContext } from './context.ts';
 import { describeVerdict, toReport } from './describe-publications.ts';
 import { createPublicationRoutes } from './http-routes.ts';
 import { registerPublicationMetrics } from './metrics.ts';
@@ -20,13 +21,16 @@ import { VerdictBoard } from './verdict-board.ts';
 export { listNonClients } from './context.ts';
 
 /** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
-export const loadPublications = ({
-  authority,
-  ...context
-}: FeatureContext<unknown, PublicationsState>): PublicationList | null =>
-  authority && context.config.kubernetes === null
-    ? new PublicationList({ ...context, authority })
-    : null;
+export function loadPublications(
+  context: FeatureContext<unknown, PublicationsState> & FactsContext,
+): PublicationList | null {
+  const { authority, config, facts } = context;
+  if (authority === null || config.kubernetes !== null) return null;
+  const list = new PublicationList({ ...context, authority });
+  facts.publications.provide(() => list.listWithAddresses());
+  facts.nonClients.provide(() => listNonClients(context));
+  return list;
+}
 
 /**
  * Call this before the mesh starts, so that no frame passes unchecked. Stopping the returned scope

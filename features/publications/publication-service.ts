@@ -167,14 +167,14 @@ export class PublicationService {
 
   /** The guard lists this host's addresses, even if the host has no tables. */
   #watch(): unknown {
-    const { hostDeps, host, listLans } = this.#context;
+    const { hostDeps, host, facts } = this.#context;
     const publications = this.#publications.list();
     if (publications.length === 0) return null;
     return [
       publications,
       this.#listHostListeners().filter(({ proxy }) => proxy !== null),
       this.#listOutgoing().length > 0 && host.ipv6Forwarding.isEnabled,
-      listLans(),
+      facts.approvedLans.value,
       hostDeps.monitor.changeCount('paths'),
     ];
   }

@@ -10,30 +10,9 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { PortRange } from '../../lib/sys/netlink/route-messages.ts';
 import { hostHolder } from '../../mesh/members/grants.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import type { PublishedPorts as Ports, Publication, PublicationEnd } from '../facts.ts';
 
-export interface Ports extends PortRange {
-  readonly protocol: 'tcp' | 'udp';
-}
-
-export interface PublicationEnd {
-  readonly host: PeerName;
-  readonly ports: Ports;
-  /** The DNS name, without the domain, of the host's container that is the target. */
-  readonly workload?: string | undefined;
-}
-
-export interface Publication {
-  /** The signed text, which also identifies the publication. */
-  readonly text: string;
-  readonly server: PublicationEnd;
-  readonly target: PublicationEnd;
-  /** Whether IPv6 clients are forwarded too. */
-  readonly isDualStack?: boolean | undefined;
-  /** Whether the clients need no access rule. Only the entries of earlier releases lack this. */
-  readonly admitsClients?: boolean | undefined;
-  /** The target of the rule `any TARGET:PORTS`, if an earlier release added one for this entry. */
-  readonly ruleTarget?: string | undefined;
-}
+export type { Ports, Publication, PublicationEnd };
 
 export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
 

@@ -30,9 +30,15 @@ const publish = (workload?: string): Publication => ({
 });
 
 const createContext = (members: Fake<MemberContext>): MemberContext => {
-  const { env, config } = testContext();
+  const { env, config, facts } = testContext();
   const endpoints = { own: [], of: () => [] };
-  const defaults = fake<MemberContext>({ env, config, localPeer: HOME, mesh: { endpoints } });
+  const defaults = fake<MemberContext>({
+    env,
+    config,
+    facts,
+    localPeer: HOME,
+    mesh: { endpoints },
+  });
   return { ...defaults, ...fake<MemberContext>(members) };
 };
 
@@ -103,7 +109,6 @@ test("a host's published port stays guarded while its address is off the bridge"
       nft: { readCounters: () => new Map() },
       ipv6Mapping: { toIpv6: () => null, withDerived: () => [] },
     },
-    listLans: () => [],
     sleeve: { setPublishedPorts: (table) => void tables.push(table) },
   });
   new PublicationService(context, fake<PublicationList>({ list: () => [publish()] }));

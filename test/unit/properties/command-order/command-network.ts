@@ -130,6 +130,7 @@ export class CommandNetwork {
     });
     const approvals = new RouteApprovals(base, authority);
     const listLans = () => approvals.listLans();
+    base.facts.approvedLans.provide(listLans);
     this.#approvals = approvals;
     this.publications = new PublicationList({ ...base, authority });
     const enforcement = new Enforcement(base);
@@ -152,7 +153,7 @@ export class CommandNetwork {
         },
       },
       listPublications: () => this.publications.listWithAddresses(),
-      listNonClients: () => listNonClients({ ...base, listLans }),
+      listNonClients: () => listNonClients(base),
       listPlacedNames: () => listPlacedNames(this.members),
     });
     this.#grants = new GrantService(access, authority);
