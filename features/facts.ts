@@ -6,6 +6,7 @@ import type { RoutedNetwork } from '../host/filter/filter-rule.ts';
 import { ProvidedFact } from '../lib/core/facts.ts';
 import type { Cidr, Ip } from '../lib/core/ip.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
+import type { PolicyChange } from '../mesh/members/network-membership.ts';
 
 export interface ApprovedLan {
   readonly cidr: Cidr;
@@ -45,6 +46,26 @@ export interface LocatedPublication extends Publication {
   readonly address: Ip | null;
 }
 
+/** What the access rules say about the ports of a publication's target. */
+export interface PublishedPortRules {
+  /** Whether all public clients may reach all of the ports, some may reach some, or none any. */
+  readonly access: 'open' | 'narrowed' | 'closed';
+  /**
+   * The rule `any TARGET:PORTS` that an earlier release added for the publication, if it still
+   * exists. Signing `removal` ends it, and keeps the target closed if that was its last rule.
+   */
+  readonly storedRule: { readonly line: string; readonly removal: readonly PolicyChange[] } | null;
+}
+
+/** A warning for an operator who is about to remove at least one host. */
+export interface RemovalWarning {
+  readonly text: string;
+  /** The warning applies only if a host of each of these groups is removed. */
+  readonly ifRemoved: readonly (readonly PeerName[])[];
+  /** The warning does not apply if this host is removed. */
+  readonly unlessRemoved?: PeerName;
+}
+
 export class FeatureFacts {
   // Written by gateway.
   readonly approvedLans = new ProvidedFact<readonly ApprovedLan[]>([]);
@@ -52,6 +73,8 @@ export class FeatureFacts {
   readonly offeredLans = new ProvidedFact<ReadonlyMap<PeerName, readonly string[]>>(new Map());
   /** The LANs that have a route, including those that this host does not use. */
   readonly routedLans = new ProvidedFact<readonly RoutedNetwork[]>([]);
+  /** The addresses that `weave doctor` may ping to test the routes. */
+  readonly lanProbeTargets = new ProvidedFact<readonly Ip[]>([]);
 
   // Written by publications.
   /** The publications in force in the whole network. */
@@ -64,6 +87,16 @@ export class FeatureFacts {
   // Written by docker.
 
   // Written by access.
+  /** The keys are the publications' texts. A publication without an entry is open. */
+  readonly publishedPortRules = new ProvidedFact<ReadonlyMap<string, PublishedPortRules>>(
+    new Map(),
+  );
+  /** The `lanProbeTargets` to which the rules are known to block this host's pings. */
+  readonly blockedPings = new ProvidedFact<readonly Ip[]>([]);
+  /** What becomes of the names in rules if hosts are removed. Several can have the same text. */
+  readonly removalWarnings = new ProvidedFact<readonly RemovalWarning[]>([]);
+  /** The grants that this admin would need as a worker, for what it runs now. */
+  readonly ownGrants = new ProvidedFact<readonly PolicyChange[]>([]);
 }
 
 export interface FactsContext {
