@@ -191,6 +191,10 @@ export class HostFirewall {
     return this.#managedTables.isRunning && this.#dnsRedirectError === null;
   }
 
+  get redirectsDns(): boolean {
+    return this.#managedTables.isRunning && this.#dnsRedirectError === null;
+  }
+
   /** Leaves port 53 to other DNS servers, including the flows that were being redirected. */
   async removeDnsRedirect(): Promise<void> {
     const server = this.#dnsRedirect;

@@ -11,8 +11,9 @@ import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.ts';
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.ts';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.ts';
+import { derive, type Fact, OwnedFact } from '../lib/core/facts.ts';
 import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
-import { type Cidr, formatCidr, type Ip } from '../lib/core/ip.ts';
+import { type Cidr, formatCidr } from '../lib/core/ip.ts';
 import { IPV6_MIN_MTU } from '../lib/core/limits.ts';
 import { type Mac, parseMac } from '../lib/core/mac.ts';
 import { chooseAdvice } from '../lib/core/pod-advice.ts';
@@ -32,11 +33,7 @@ import { NftTableManager } from './firewall/nft-table-manager.ts';
 import { PortSecurity } from './firewall/port-security.ts';
 import type { BridgeSnapshot } from './firewall/port-security-rules.ts';
 import { probeFirewall } from './firewall/probe-firewall.ts';
-import {
-  type DnsRedirect,
-  listServedNetworks,
-  type RoutedLanSubnets,
-} from './firewall/ruleset-input.ts';
+import { listServedNetworks, type RoutedLanSubnets } from './firewall/ruleset-input.ts';
 import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.ts';
 import { HostFirewall } from './host-firewall.ts';
 import { JobQueue } from './job-queue.ts';
@@ -66,6 +63,12 @@ export class HostNetwork {
   /** Applies the features' plans. */
   readonly reconciler: Reconciler;
   readonly facts = new HostFacts();
+  /** What port security must know about the bridge, or null while there is none. */
+  readonly bridgeSnapshot: Fact<BridgeSnapshot | null> = derive(() => {
+    const links = this.#bridge.links();
+    const bridge = links.find(({ name }) => name === this.#context.config.bridge);
+    return bridge === undefined ? null : guardedBridge(bridge, links);
+  });
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -88,9 +91,8 @@ export class HostNetwork {
   readonly #context: HostNetworkContext;
   readonly #kernelTableMonitor = new KernelTableMonitor();
   #isUp = false;
-  #hasNewNeighbours = false;
   /** The bridge's MTU at the last check, or null before the first check. */
-  #checkedMtu: number | null = null;
+  readonly #checkedMtu = new OwnedFact<number | null>(null);
   readonly #counters = {
     ruleRepairs: 0,
     bridgeRepairs: 0,
@@ -114,7 +116,7 @@ export class HostNetwork {
     const needsNetfilter = expectNpc || kubernetes?.isSecondNetwork === false;
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
     this.#exposures = new ExposedAddressManager(context, this.#bridge);
-    this.routes = new HostRouteManager(context, this.#exposures);
+    this.routes = new HostRouteManager(context, this.#exposures, this.facts);
     this.#nodeRoutes = kubernetes?.isSecondNetwork === false ? new NodeRouteManager(context) : null;
     this.bootProtector = new BootProtector(context, this.routes);
     const { routes, bootProtector } = this;
@@ -262,25 +264,12 @@ export class HostNetwork {
     });
   }
 
-  /** Exempts traffic to the given ranges (`a.b.c.d-e.f.g.h`) from masquerading. Idempotent. */
-  setUnmasqueradedRanges(ranges: readonly string[]): Promise<void> {
-    return this.#queue.run(() => this.#firewall.setUnmasqueradedRanges(ranges));
-  }
-
   /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
   setLans(lans: RoutedLanSubnets): Promise<void> {
     return this.#queue.run(async () => {
       this.routes.setServedNetworks(listServedNetworks(lans));
       await this.#firewall.setLans(lans);
     });
-  }
-
-  /**
-   * Routes pods' connections to other Kubernetes nodes through the overlay. Idempotent.
-   * @throws {SysError} If a netlink request fails.
-   */
-  setNodeRoutes(plan: NodeRoutingPlan): Promise<void> {
-    return this.#queue.run(() => this.#syncNodeRoutes(plan));
   }
 
   async #syncNodeRoutes(plan?: NodeRoutingPlan): Promise<void> {
@@ -316,7 +305,14 @@ export class HostNetwork {
 
   /** Resolves once the host's own tables and forwarding match the current facts. */
   async settleFirewall(): Promise<void> {
+    const { unmasqueradedRanges, dnsRedirect, nodeRoutes, neighbours } = this.facts;
+    const [ranges, server, plan] = [unmasqueradedRanges.value, dnsRedirect.value, nodeRoutes.value];
+    void neighbours.value;
     await Promise.all([
+      ranges && this.#queue.run(() => this.#firewall.setUnmasqueradedRanges(ranges)),
+      server && this.#queue.run(() => this.#firewall.setDnsRedirect(server)),
+      plan && this.#queue.run(() => this.#syncNodeRoutes(plan)),
+      this.#queue.run(() => this.#firewall.apply()),
       this.setForwarding(this.facts.forwardingDevices.value),
       this.setLans(this.facts.lans.value),
     ]);
@@ -327,26 +323,15 @@ export class HostNetwork {
     return this.#firewall.applyTransitRules();
   }
 
-  /**
-   * Redirects DNS queries to the port that the DNS server listens on, and returns whether the
-   * kernel has the rules. Idempotent.
-   */
-  setDnsRedirect(server: DnsRedirect): Promise<boolean> {
-    return this.#queue.run(() => this.#firewall.setDnsRedirect(server));
+  /** Whether the kernel has the DNS redirect, which it lacks before the set-up, or without NAT. */
+  get redirectsDns(): boolean {
+    return this.#firewall.redirectsDns;
   }
 
   /** Call this only after the data plane has stopped, because it may admit workers to port 53. */
   removeDnsRedirect(): Promise<void> {
+    this.facts.dnsRedirect.value = null;
     return this.#queue.run(() => this.#firewall.removeDnsRedirect());
-  }
-
-  /**
-   * Sets the underlay addresses of the other hosts. The firewall prevents workloads from sending
-   * ICMP errors about the paths to these addresses.
-   */
-  setNeighbours(addresses: readonly Ip[]): void {
-    this.routes.setNeighbours(addresses);
-    this.#hasNewNeighbours = true;
   }
 
   /** Returns the overlay addresses that this host may announce, which excludes one being added. */
@@ -387,7 +372,7 @@ export class HostNetwork {
   checkUnannouncedState(): boolean {
     if (!this.#isUp) return false;
     const { netns, sysctl } = this.#context;
-    if (this.#hasNewNeighbours || netns.readIptablesLegacyFilter(netns.host) !== null) return true;
+    if (netns.readIptablesLegacyFilter(netns.host) !== null) return true;
     if (this.#bridge.repairKernelPort()) this.#counters.tapRepairs += 1;
     sysctl.retryFailedWrites();
     this.bootProtector.checkStrandedSockets();
@@ -398,7 +383,6 @@ export class HostNetwork {
   async #reconcile(nowMs: number): Promise<boolean> {
     // Do not repair anything before `setUp` has finished or after `tearDown`.
     if (!this.#isUp) return false;
-    this.#hasNewNeighbours = false;
     const { config, env, ip, netns, sysctl, offloadGuard } = this.#context;
     const counters = this.#counters;
     const before = this.counters();
@@ -421,7 +405,7 @@ export class HostNetwork {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
-    this.#checkedMtu = bridge.mtu;
+    this.#checkedMtu.value = bridge.mtu;
     counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
       this.routes.createConflictChecker(),
     );
@@ -449,14 +433,15 @@ export class HostNetwork {
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
   get hasLostIpv6(): boolean {
     return (
-      this.#context.ipv6Mapping.range !== null && (this.#checkedMtu ?? Infinity) < IPV6_MIN_MTU
+      this.#context.ipv6Mapping.range !== null &&
+      (this.#checkedMtu.value ?? Infinity) < IPV6_MIN_MTU
     );
   }
 
   #findProblems(): Problem[] {
     const problems = this.#kernelTableMonitor.problems();
     if (this.hasLostIpv6) {
-      const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#checkedMtu}`;
+      const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#checkedMtu.value}`;
       const fix = chooseAdvice<Fix | string>(
         fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU)),
         'raise WEAVE_MTU in the DaemonSet',
@@ -509,7 +494,7 @@ export class HostNetwork {
    * enforced.
    */
   get policyProblem(): string | null {
-    return this.#netfilter?.problem ?? null;
+    return this.#netfilter?.problem.value ?? null;
   }
 
   /** Ensures that bridged packets between workloads traverse netfilter. Call this every second. */

@@ -7,6 +7,7 @@
  * would affect every bridge on the host.
  */
 import { errorText } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import type { HostDeps } from '../linux/host-deps.ts';
 
 const NETFILTER_MODULE = 'br_netfilter';
@@ -29,7 +30,7 @@ export class BridgeNetfilter {
    * A message that explains why bridged packets bypass the firewall and how to fix it. It is null
    * if the packets are filtered.
    */
-  problem: string | null = null;
+  readonly problem = new OwnedFact<string | null>(null);
 
   constructor(bridge: string, deps: HostDeps) {
     this.#bridge = bridge;
@@ -45,7 +46,7 @@ export class BridgeNetfilter {
     const { ip, netns } = this.#deps;
     const { log } = this.#deps.env;
     try {
-      this.problem = this.#loadModule();
+      this.problem.value = this.#loadModule();
       const bridge = ip.link(netns.host, this.#bridge);
       const wasEnabled = this.#isEnabled;
       // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
@@ -58,7 +59,7 @@ export class BridgeNetfilter {
       log.warn(text, { bridge: this.#bridge });
       return true;
     } catch (error) {
-      this.problem = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
+      this.problem.value = `packets on bridge ${this.#bridge} bypass the firewall: ${errorText(error)}`;
       return false;
     }
   }

@@ -6,10 +6,11 @@
 import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import type { Env } from '../../lib/core/env.ts';
 import { errorCode } from '../../lib/core/errors.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { RateLimitedLog } from '../../lib/core/log.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
-import { type NetnsHandle, runInsideNetns } from './netns-manager.ts';
+import { monitorOf, type NetnsHandle, runInsideNetns } from './netns-manager.ts';
 
 /**
  * Returns the last component of a sysctl path, for example `accept_ra` for
@@ -41,6 +42,7 @@ export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env)
     try {
       if (readFileSync(pathOf(key), 'utf8').trim() === value) return;
       writeFileSync(pathOf(key), value);
+      if (netns.inode === host.inode) announce(host, key);
     } catch (error) {
       const code = errorCode(error);
       // Ignore missing sysctls. The kernel either has no IPv6 support or is too old to have this
@@ -55,11 +57,17 @@ export function createSysctlFiles(procPath: string, host: NetnsHandle, env: Env)
     exists: (netns: NetnsHandle, key: string): boolean =>
       runInsideNetns(netns, () => existsSync(pathOf(key))),
     /**
-     * Returns the trimmed value of a sysctl, or null if it cannot be read.
+     * Returns the trimmed value of a sysctl, or null if it cannot be read. On the host, it is a
+     * fact, but of other programs' writes the kernel announces only those of the topic `sysctls`.
      * @param key The path relative to /proc/sys, such as `net/ipv4/ip_forward`.
      */
-    read: (netns: NetnsHandle, key: string): string | null =>
-      readOrNull(() => runInsideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim()),
+    read(netns: NetnsHandle, key: string): string | null {
+      dependOn(netns, key);
+      dependOn(monitorOf(netns), 'sysctls');
+      return readOrNull(() =>
+        runInsideNetns(netns, () => readFileSync(pathOf(key), 'utf8')).trim(),
+      );
+    },
     /**
      * Writes each sysctl that does not already have the given value. A failed write is reported or
      * logged instead of thrown, because forwarding works without these settings.

@@ -12,6 +12,7 @@ import {
   parseInterfaceCidr,
 } from '../../lib/core/cidr-validation.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { createFactMap, OwnedFact } from '../../lib/core/facts.ts';
 import { type Cidr, formatCidr, isIpv6, isLinkLocal, parseCidr } from '../../lib/core/ip.ts';
 import { IPV6_MIN_MTU } from '../../lib/core/limits.ts';
 import { sh } from '../../lib/core/shell.ts';
@@ -54,7 +55,7 @@ export class ExposedAddressManager {
   readonly #bridge: Bridge;
   readonly #context: HostNetworkContext;
   /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
-  readonly #exposures = new Map<
+  readonly #exposures = createFactMap<
     string,
     Omit<ExposedAddressRecord, 'cidr'> & { readonly cidr: Cidr }
   >();
@@ -64,7 +65,7 @@ export class ExposedAddressManager {
    */
   #withheldReasons: ReadonlyMap<string, string> = new Map();
   /** A new address that waits for its firewall rules, and may yet fail to reach the bridge. */
-  #pendingCidr: string | null = null;
+  readonly #pendingCidr = new OwnedFact<string | null>(null);
 
   constructor(context: HostNetworkContext, bridge: Bridge) {
     this.#bridge = bridge;
@@ -87,7 +88,7 @@ export class ExposedAddressManager {
   }
 
   listAssigned(): ExposedAddressRecord[] {
-    return this.list().filter(({ cidr }) => cidr !== this.#pendingCidr);
+    return this.list().filter(({ cidr }) => cidr !== this.#pendingCidr.value);
   }
 
   cidrs(): Cidr[] {
@@ -158,7 +159,7 @@ export class ExposedAddressManager {
     const missing = this.#missingAddresses(bridge, cidr);
     const changed = missing.length > 0 || !isDeepStrictEqual(before, { cidr, ...options });
     this.#exposures.set(key, { cidr, ...options });
-    if (before === undefined) this.#pendingCidr = key;
+    if (before === undefined) this.#pendingCidr.value = key;
     try {
       // The rules come first, because the address's route lets other machines into the overlay.
       await applyFirewall();
@@ -168,7 +169,7 @@ export class ExposedAddressManager {
       else this.#exposures.set(key, before);
       throw error;
     } finally {
-      this.#pendingCidr = null;
+      this.#pendingCidr.value = null;
     }
     store.update({ exposures: this.list() });
     try {

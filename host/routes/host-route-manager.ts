@@ -2,6 +2,7 @@
 
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
 import {
   type Cidr,
@@ -17,6 +18,7 @@ import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { sh } from '../../lib/core/shell.ts';
+import type { HostFacts } from '../facts.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
@@ -49,7 +51,7 @@ export class HostRouteManager {
   readonly #context: HostNetworkContext;
   #hasTooManyRoutes = false;
   #isStopped = false;
-  #neighbours: readonly Ip[] = [];
+  readonly #facts: HostFacts;
   #servedNetworks: readonly Cidr[] = [];
   /** The routes and rules that diverted overlay traffic at the last `check`. */
   #conflicts: readonly Problem[] = [];
@@ -61,7 +63,8 @@ export class HostRouteManager {
   /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
   onNewPeerEndpoint: () => void = () => {};
 
-  constructor(context: HostNetworkContext, exposures: ExposedAddressManager) {
+  constructor(context: HostNetworkContext, exposures: ExposedAddressManager, facts: HostFacts) {
+    this.#facts = facts;
     this.#bridge = context.config.bridge;
     this.#exposures = exposures;
     this.#context = context;
@@ -75,13 +78,8 @@ export class HostRouteManager {
     );
   }
 
-  /** Sets the underlay addresses of the other hosts. The firewall reads them when it repairs. */
-  setNeighbours(addresses: readonly Ip[]): void {
-    this.#neighbours = [...new Set(addresses)].sort();
-  }
-
   get neighbours(): readonly Ip[] {
-    return this.#neighbours;
+    return this.#facts.neighbours.value;
   }
 
   /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
@@ -100,6 +98,7 @@ export class HostRouteManager {
 
   /** The peers that the router has dialled on a port other than the default, in a stable order. */
   get peerEndpoints(): readonly Endpoint[] {
+    dependOn(this.#peerEndpoints);
     return [...this.#peerEndpoints]
       .sort(([a], [b]) => (a < b ? -1 : 1))
       .map(([, endpoint]) => endpoint);
@@ -111,7 +110,9 @@ export class HostRouteManager {
     const key = formatEndpoint(endpoint);
     const isKnown = this.#peerEndpoints.has(key);
     this.#peerEndpoints.set(key, endpoint);
-    if (!isKnown) this.onNewPeerEndpoint();
+    if (isKnown) return;
+    announce(this.#peerEndpoints);
+    this.onNewPeerEndpoint();
   }
 
   /**
@@ -123,7 +124,7 @@ export class HostRouteManager {
     if (this.#isStopped || this.#hasTooManyRoutes) return [];
     const foreign = [...this.#nonOverlayRoutes(), ...this.#vpnRoutes()];
     const destinations = addresses
-      .filter((address) => !this.#neighbours.includes(address))
+      .filter((address) => !this.neighbours.includes(address))
       .map(toHostCidr)
       .filter((cidr) => describeAddressConflicts(cidr, foreign).length === 0);
     syncContainerRoutes(this.#context.netns.host, this.#bridge, source, destinations);
@@ -265,7 +266,7 @@ export class HostRouteManager {
           link.name !== this.#bridge && link.addresses.some((cidr) => cidr.address === address),
       );
     if (local !== undefined) return `this host (interface "${local.name}")`;
-    return this.#neighbours.includes(address) ? 'another host in the mesh' : null;
+    return this.neighbours.includes(address) ? 'another host in the mesh' : null;
   }
 
   /** Returns a function that checks addresses against a snapshot of the host's current routes. */
@@ -274,7 +275,7 @@ export class HostRouteManager {
     const others = ip.links(netns.host).filter(({ name }) => name !== this.#bridge);
     const local = others.flatMap(({ addresses }) => addresses);
     const foreign = this.#nonOverlayRoutes();
-    return (cidr) => findSubnetConflict(cidr, foreign, local, this.#neighbours);
+    return (cidr) => findSubnetConflict(cidr, foreign, local, this.neighbours);
   }
 
   /**

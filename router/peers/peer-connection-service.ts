@@ -401,7 +401,7 @@ export class PeerConnectionService {
           .filter(({ hasLeft, hasMoved }) => !hasLeft && !hasMoved)
           .map(({ address }) => parseEndpointIp(address))
           .filter((ip) => ip !== null);
-        host.setNeighbours(ips);
+        host.facts.neighbours.value = [...new Set(ips)].sort();
         const dialled = [
           ...texts,
           ...neighbours.flatMap((peer) => (peer.isPunched ? [] : peer.address)),

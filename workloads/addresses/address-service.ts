@@ -323,7 +323,7 @@ export class AddressService {
       const ipv6Mapping = ends.flatMap((end) => hostDeps.ipv6Mapping.toIpv6(end) ?? []);
       return [ends, ipv6Mapping].filter(({ length }) => length > 0).map(rangeText);
     });
-    await host.setUnmasqueradedRanges(ranges);
+    host.facts.unmasqueradedRanges.value = ranges;
   }
 }
 

@@ -130,7 +130,9 @@ export class DnsRedirector {
 
     await this.#setExclusive(this.exclusive.filter((each) => has(exclusive, each)));
     if (this.#isStopped) return;
-    const isInForce = await host.setDnsRedirect({ ...redirect, yielded });
+    host.facts.dnsRedirect.value = { ...redirect, yielded };
+    await host.settleFirewall();
+    const isInForce = host.redirectsDns;
     if (isInForce && port !== redirect.clientPort) this.#forgetFlows(onOverlay, yielded);
     await this.#setExclusive(isInForce ? exclusive : []);
   }

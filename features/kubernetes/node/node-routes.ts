@@ -90,7 +90,8 @@ export async function startNodeRouting(context: RunContext): Promise<void> {
     const plan = planNodeRoutes(nodes, kubernetes.nodeName, hostDeps.ipv6Mapping);
     if (isDeepStrictEqual(plan, installed)) return null;
     installed = null;
-    await host.setNodeRoutes(plan);
+    host.facts.nodeRoutes.value = plan;
+    await host.settleFirewall();
     installed = plan;
     return null;
   };

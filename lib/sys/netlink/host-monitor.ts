@@ -20,12 +20,19 @@ import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetli
  * - `interfaces`: any interface or address.
  * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
  * - `routes`: the paths, every routing rule, and every route that the filter passes.
+ * - `sysctls`: the paths, and the `forwarding` and `rp_filter` settings of every interface.
  * - `anything`: all of those, and the ruleset.
  *
  * Each topic is a fact (../../core/facts.ts).
  */
 export type HostTopic = (typeof TOPICS)[number];
-const TOPICS = ['interfaces', 'paths', 'routes', 'anything'] as const;
+const TOPICS = ['interfaces', 'paths', 'routes', 'sysctls', 'anything'] as const;
+const TOPICS_BY_SUBJECT = {
+  link: 'interfaces',
+  address: 'interfaces',
+  route: 'routes',
+  sysctl: 'sysctls',
+} as const;
 
 export interface HostInterfaces {
   /** In the order of their indexes. */
@@ -64,7 +71,13 @@ export class HostMonitor {
   readonly #enter: <T>(work: () => T) => T;
   readonly #listeners = new Map<() => void, HostTopic>();
   readonly #tableListeners = new Set<TableListener>();
-  readonly #counts: Record<HostTopic, number> = { interfaces: 0, paths: 0, routes: 0, anything: 0 };
+  readonly #counts: Record<HostTopic, number> = {
+    interfaces: 0,
+    paths: 0,
+    routes: 0,
+    sysctls: 0,
+    anything: 0,
+  };
   readonly #unannounced = new Set<HostTopic>();
   readonly #unpublished = new Set<HostTopic>();
   #sockets: { readonly routes: RouteEvents; readonly tables: NftablesEvents } | null = null;
@@ -197,7 +210,7 @@ export class HostMonitor {
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
       if (this.#staleLinks.size > MAX_SINGLE_READS) this.#links = null;
-      this.#noteChange(subject === 'route' ? 'routes' : 'interfaces');
+      this.#noteChange(TOPICS_BY_SUBJECT[subject]);
       if (affectsPaths) this.#noteChange('paths');
     }
   }
@@ -215,11 +228,8 @@ export class HostMonitor {
   #noteChange(topic: HostTopic): void {
     if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
     if (this.#unannounced.size === 0) setTimeout(() => this.announceChanges(), BURST_MS).unref();
-    for (const each of new Set([
-      topic,
-      topic === 'paths' ? 'routes' : topic,
-      'anything',
-    ] as const)) {
+    const implied = topic === 'paths' ? (['routes', 'sysctls'] as const) : [];
+    for (const each of new Set([topic, ...implied, 'anything'] as const)) {
       this.#unannounced.add(each);
       this.#counts[each] += 1;
       this.#unpublished.add(each);

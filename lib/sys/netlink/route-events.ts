@@ -1,6 +1,6 @@
 /**
- * Receives the changes to interfaces, addresses, routes and routing rules for host-monitor.ts.
- * Source: rtnetlink(7).
+ * Receives the changes to interfaces, addresses, routes, routing rules and forwarding settings for
+ * host-monitor.ts. Source: rtnetlink(7).
  */
 
 import { ipFromBytes, isLinkLocal } from '../../core/ip.ts';
@@ -22,6 +22,8 @@ const RTNLGRP = {
   ipv6Address: 9,
   ipv6Route: 11,
   ipv6Rule: 19,
+  ipv4Netconf: 24,
+  ipv6Netconf: 25,
 } as const;
 const RTM_NEWLINK = 16;
 const RTM_DELLINK = 17;
@@ -29,6 +31,8 @@ const RTM_NEWADDR = 20;
 const RTM_DELADDR = 21;
 const RTM_ROUTES = [24, 25];
 const RTM_RULES = [32, 33];
+const RTM_NETCONFS = [80, 81];
+const NETCONF_BODY_BYTES = 4;
 const ADDRESS_BODY_BYTES = 8;
 const IFA_CACHEINFO = 6;
 const RT_SCOPE_UNIVERSE = 0;
@@ -58,7 +62,7 @@ export interface RouteChange {
 
 export interface RouteEvent {
   /** A routing rule counts as a route. */
-  readonly subject: 'link' | 'address' | 'route';
+  readonly subject: 'link' | 'address' | 'route' | 'sysctl';
   /** The interface of a `link` event. */
   readonly linkIndex: number;
   readonly affectsPaths: boolean;
@@ -77,13 +81,19 @@ export class RouteEvents {
       const received = this.socket.receive();
       if (received === 'nothing') return events;
       if (received === 'lost' || count >= MAX_DATAGRAMS) events = null;
-      else events?.push(...parseNetlinkMessages(Buffer.from(received)).map(toEvent));
+      else events?.push(...parseNetlinkMessages(Buffer.from(received)).flatMap(toEvent));
     }
   }
 }
 
-function toEvent(message: { readonly type: number; readonly body: Buffer }): RouteEvent {
+function toEvent(message: { readonly type: number; readonly body: Buffer }): RouteEvent | [] {
   const { type, body } = message;
+  if (RTM_NETCONFS.includes(type)) {
+    // A change has the interface's index and one setting. A new interface has all of them, and a
+    // deleted one none. Source: `inet_netconf_fill_devconf` in net/ipv4/devinet.c.
+    const isChange = parseNetlinkAttributes(body.subarray(NETCONF_BODY_BYTES)).size === 2;
+    return isChange ? { subject: 'sysctl', linkIndex: 0, affectsPaths: false, routes: [] } : [];
+  }
   const affectsPaths = isRelevant(message);
   if (type === RTM_NEWLINK || type === RTM_DELLINK)
     return { subject: 'link', linkIndex: body.readUInt32LE(4), affectsPaths, routes: [] };

@@ -92,7 +92,7 @@ test('VXLAN traffic to neighbours bypasses conntrack', async (t) => {
     return table.includes(`dport=${port}`);
   };
   assert.equal(await tracked(7000), true);
-  network.setNeighbours([parseIp('192.0.2.2')]);
+  network.facts.neighbours.value = [parseIp('192.0.2.2')];
   await network.reconcile();
   assert.equal(await tracked(6784), false);
 });
@@ -159,10 +159,12 @@ test('traffic between workloads through a service IP keeps its source address', 
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
   // Destinations on this host are still masqueraded, because a workload may reach itself through
   // the service.
-  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.255']);
+  network.facts.unmasqueradedRanges.value = ['10.2.1.0-10.2.1.255'];
+  await network.settleFirewall();
   await rig.pings(a, '10.96.0.1');
   assert.equal(await packetsFrom(rig, b, '10.2.1.1'), 0);
-  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.127']);
+  network.facts.unmasqueradedRanges.value = ['10.2.1.0-10.2.1.127'];
+  await network.settleFirewall();
   await rig.pings(a, '10.96.0.1');
   assert.ok((await packetsFrom(rig, b, '10.2.1.1')) > 0);
   // A client on another host must be masqueraded, or the reply would bypass this host's reverse
@@ -179,7 +181,8 @@ test('traffic between workloads through a service IP keeps its source address', 
   const listing = ['nft', 'list', 'table', 'inet', 'weave'];
   assert.match(await rig.inside(rig.host, ...listing), /mark set meta mark &/);
   const plain = await rig.up();
-  await plain.setUnmasqueradedRanges(['10.2.1.0-10.2.1.127']);
+  plain.facts.unmasqueradedRanges.value = ['10.2.1.0-10.2.1.127'];
+  await plain.settleFirewall();
   assert.doesNotMatch(await rig.inside(rig.host, ...listing), /mark set meta mark &/);
 });
 
@@ -198,10 +201,12 @@ test('external clients keep their source address when connecting to local worklo
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
   // Traffic to addresses outside this host's ranges is still masqueraded.
-  await network.setUnmasqueradedRanges(['10.2.1.64-10.2.1.127']);
+  network.facts.unmasqueradedRanges.value = ['10.2.1.64-10.2.1.127'];
+  await network.settleFirewall();
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.equal(await packetsFrom(rig, a, '192.0.2.2'), 0);
-  await network.setUnmasqueradedRanges(['10.2.1.0-10.2.1.63']);
+  network.facts.unmasqueradedRanges.value = ['10.2.1.0-10.2.1.63'];
+  await network.settleFirewall();
   assert.equal(await rig.pings(external, '10.2.1.1'), true);
   assert.ok((await packetsFrom(rig, a, '192.0.2.2')) > 0);
   // Outbound connections from workloads are still masqueraded.
@@ -429,10 +434,11 @@ test('repeating a firewall setting fails for as long as the kernel rejects the r
   await network.expose(EXPOSED, { masquerade: true });
   const ranges = ['10.2.1.0-10.2.1.63'];
   suffix = 'delete table ip missing\n';
-  await assert.rejects(network.setUnmasqueradedRanges(ranges), { code: 'nft-failed' });
-  await assert.rejects(network.setUnmasqueradedRanges(ranges), { code: 'nft-failed' });
+  network.facts.unmasqueradedRanges.value = ranges;
+  await assert.rejects(network.settleFirewall(), { code: 'nft-failed' });
+  await assert.rejects(network.settleFirewall(), { code: 'nft-failed' });
   suffix = '';
-  await network.setUnmasqueradedRanges(ranges);
+  await network.settleFirewall();
   assert.match(await rig.rules(), /ip daddr .*10\.2\.1\.0(\/26|-10\.2\.1\.63).* return/);
 });
 
@@ -587,7 +593,8 @@ test('on a kernel without NAT, setup succeeds with a warning that workloads cann
   await network.setUpBridge();
   const server = { addresses: ['10.32.0.1'], port: 6787, clientPort: 53 };
   // On a restart, the DNS server is configured before the rules are applied.
-  await network.setDnsRedirect(server);
+  network.facts.dnsRedirect.value = server;
+  await network.settleFirewall();
   await network.setUpFirewall();
   await network.expose('10.32.0.1/12', { masquerade: false });
   assert.match(problemLines(rig.health).join(), /workloads cannot resolve DNS names .*no NAT/);

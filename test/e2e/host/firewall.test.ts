@@ -82,7 +82,7 @@ test("a workload cannot lower the host's IPv4 path MTU to a peer with a forged I
     return await rig.ip('route', 'get', '192.0.2.2');
   };
   assert.match(await pathAfterwards(), /mtu/, 'the kernel accepts the ICMP error');
-  network.setNeighbours([parseIp('192.0.2.2')]);
+  network.facts.neighbours.value = [parseIp('192.0.2.2')];
   assert.equal(await network.reconcile(), false);
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
 });
@@ -107,7 +107,7 @@ test("a workload cannot lower the host's IPv6 path MTU to a peer with a forged I
     return await rig.ip('route', 'get', '2001:db8::2');
   };
   assert.match(await pathAfterwards(), /mtu 1280/, 'the kernel accepts the ICMP error');
-  network.setNeighbours([parseIp('2001:db8::2')]);
+  network.facts.neighbours.value = [parseIp('2001:db8::2')];
   assert.equal(await network.reconcile(), false);
   assert.doesNotMatch(await pathAfterwards(), /mtu/);
 });
@@ -171,7 +171,7 @@ test('ICMP errors cannot lower the path MTU to a peer below 1280', async (t) => 
     /^(600|lock 1280)$/,
     'the kernel accepts the ICMP error',
   );
-  network.setNeighbours([parseIp('192.0.2.3')]);
+  network.facts.neighbours.value = [parseIp('192.0.2.3')];
   assert.equal(await network.reconcile(), false);
   assert.equal(await cachedMtuAfterError(600, Protocol.icmp), undefined);
   assert.equal(await cachedMtuAfterError(1279, Protocol.icmp), undefined);
@@ -238,7 +238,7 @@ test('VXLAN traffic is tracked by conntrack if the host firewall drops input by 
   await network.expose(EXPOSED, { masquerade: true });
   // Only the interface name matters here, so a bridge stands in for the VXLAN device.
   await rig.ip('link', 'add', 'vethwe-vxlan', 'type', 'bridge');
-  network.setNeighbours([parseIp('192.0.2.2')]);
+  network.facts.neighbours.value = [parseIp('192.0.2.2')];
   await network.reconcile();
   assert.match(await rig.rules(), /192\.0\.2\.2 (\} )?notrack/);
   const closed = '{ type filter hook input priority 0; policy drop; }';
@@ -630,7 +630,8 @@ test('when iptables-legacy drops DNS queries from workloads, the warning include
   await network.expose(EXPOSED, { masquerade: true });
   // Redirect port 53 to 6787, as when another DNS server is using port 53.
   const [server = ''] = EXPOSED.split('/');
-  await network.setDnsRedirect({ addresses: [server], port: 6787, clientPort: 53 });
+  network.facts.dnsRedirect.value = { addresses: [server], port: 6787, clientPort: 53 };
+  await network.settleFirewall();
   const passes = async (): Promise<boolean> => {
     const question = { from: '10.2.1.1', fromPort: 4444, to: server, toPort: 53 } as const;
     const [verdict] = await network.probeFirewall([{ ...question, protocol: 'udp' }]);

@@ -70,8 +70,10 @@ test('the DNS redirect is given up only if the kernel refuses it', async (t) => 
   if (!requireNetns(t)) return;
   const { real, deps, health, network } = createHost(t);
   await network.setUp();
-  const redirect = (port: number) =>
-    network.setDnsRedirect({ addresses: ['10.2.1.100'], port, clientPort: 53 });
+  const redirect = (port: number) => {
+    network.facts.dnsRedirect.value = { addresses: ['10.2.1.100'], port, clientPort: 53 };
+    return network.settleFirewall();
+  };
   const hasRedirect = (): boolean =>
     real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns');
 
@@ -98,7 +100,8 @@ test('the DNS redirect is tried again after the kernel has refused it', async (t
   await network.setUp();
   deps.nft.apply = (netns, script) =>
     real.nft.apply(netns, script.replaceAll(/dnat ip6? to \S+/g, 'jump missing'));
-  await network.setDnsRedirect({ addresses: ['10.2.1.100'], port: 5353, clientPort: 53 });
+  network.facts.dnsRedirect.value = { addresses: ['10.2.1.100'], port: 5353, clientPort: 53 };
+  await network.settleFirewall();
   assert.match(problemLines(health).join(), /redirects port 53/);
   deps.nft.apply = real.nft.apply;
   t.mock.method(real.env.clock, 'nowMs', () => performance.now() + 60_000);

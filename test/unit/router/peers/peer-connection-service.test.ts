@@ -1,6 +1,7 @@
 /** Tests which connection targets the router saves, and how long it waits for its peers. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { HostFacts } from '../../../../host/facts.ts';
 import { systemClock } from '../../../../lib/core/clock.ts';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import { TcpTransport } from '../../../../mesh/io/tcp-transport.ts';
@@ -21,7 +22,7 @@ function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host
     env: { clock: { ...systemClock, nowMs: () => systemClock.nowMs() + time.skippedMs } },
     store: { state, update: (change) => void Object.assign(state, change), flush: async () => {} },
     membershipStore: { members: null },
-    host: { setNeighbours() {}, routes: { setPeerPorts() {} } },
+    host: { facts: new HostFacts(), routes: { setPeerPorts() {} } },
     hostDeps: { ipv6Mapping: { range: null } },
   });
   t.after(() => context.scope.stop());

@@ -7,6 +7,7 @@ import type { NodeFileManager } from '../../../../../features/kubernetes/node/no
 import { setUpNode } from '../../../../../features/kubernetes/node/set-up-node.ts';
 import { findServiceRangeOverlap } from '../../../../../features/kubernetes/node/startup-checks.ts';
 import { CNI_NOT_IN_USE } from '../../../../../features/kubernetes/problems.ts';
+import { HostFacts } from '../../../../../host/facts.ts';
 import { WeaveError } from '../../../../../lib/core/errors.ts';
 import { parseCidr, parseIp } from '../../../../../lib/core/ip.ts';
 import { fake } from '../../../../support/context.ts';
@@ -47,7 +48,7 @@ class FakeNode {
       },
       founding: { join: () => (this.#fails('join') ? 'no node has the network' : null) },
       env: testEnv(),
-      host: { setNodeRoutes: async () => this.#step('routes') },
+      host: { facts: new HostFacts(), settleFirewall: async () => this.#step('routes') },
       hostDeps: { ip: { links: () => [] }, netns: {} },
       membership: {
         nodes: { states: new Map() },

@@ -4,6 +4,7 @@
  */
 
 import assert from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { SysError } from '../../../../../lib/core/errors.ts';
@@ -75,6 +76,40 @@ test('the netlink monitor reports address, route and link changes but ignores br
   assert.deepEqual(
     netlink.addresses(4).map(({ address }) => address),
     ['127.0.0.1', '10.9.0.5'],
+  );
+});
+
+test('a change to forwarding or rp_filter is reported, but not the settings of a new port', (t) => {
+  if (!requireNetns(t)) return;
+  const netns = addNetns(t, 'conf');
+  const monitor = new HostMonitor((work) => withNetns(netns.path, work));
+  t.after(monitor.subscribe('sysctls', () => {}));
+  const isReported = (change: () => unknown): boolean => {
+    const before = monitor.changeCount('sysctls');
+    change();
+    return monitor.changeCount('sysctls') !== before;
+  };
+  assert.equal(
+    isReported(() => netns.ip('link', 'add', 'v0', 'type', 'veth')),
+    false,
+  );
+  for (const key of [
+    'ipv4/conf/v0/forwarding',
+    'ipv4/ip_forward',
+    'ipv4/conf/all/rp_filter',
+    'ipv6/conf/all/forwarding',
+  ]) {
+    const path = `/proc/sys/net/${key}`;
+    const toggle = () => writeFileSync(path, Number(readFileSync(path, 'utf8')) ? '0' : '1');
+    assert.equal(
+      isReported(() => withNetns(netns.path, toggle)),
+      true,
+      key,
+    );
+  }
+  assert.equal(
+    isReported(() => netns.ip('link', 'del', 'v0')),
+    false,
   );
 });
 
