@@ -66,6 +66,32 @@ export interface RemovalWarning {
   readonly unlessRemoved?: PeerName;
 }
 
+/** A subnet that one host uses for a closed Docker network. */
+export interface DockerClaim {
+  readonly origin: PeerName;
+  readonly network: string;
+  readonly subnet: Cidr;
+}
+
+export interface ClosedNetwork {
+  readonly name: string;
+  readonly subnet: Cidr;
+  /**
+   * The containers' addresses if the subnet is in the allocation range, where any workload may get
+   * an address. It is null if the whole subnet belongs to the network.
+   */
+  readonly addresses: readonly Ip[] | null;
+  /** The range of MAC addresses whose frames reach no other port, or null if there is none. */
+  readonly macs: { readonly first: number; readonly last: number } | null;
+}
+
+/** A container whose host lacks the grant for a subject (lib/core/grant.ts). */
+export interface UngrantedContainer {
+  readonly host: PeerName;
+  readonly subject: string;
+  readonly address: Ip;
+}
+
 export class FeatureFacts {
   // Written by gateway.
   readonly approvedLans = new ProvidedFact<readonly ApprovedLan[]>([]);
@@ -85,6 +111,19 @@ export class FeatureFacts {
   readonly servesPublications = new ProvidedFact(false);
 
   // Written by docker.
+  /** The subnets of all hosts' closed networks, except those in the allocation range. */
+  readonly dockerClaims = new ProvidedFact<readonly DockerClaim[]>([]);
+  /** Each host's closed Docker networks, once for each subnet. */
+  readonly closedNetworks = new ProvidedFact<ReadonlyMap<PeerName, readonly ClosedNetwork[]>>(
+    new Map(),
+  );
+  readonly ungrantedContainers = new ProvidedFact<readonly UngrantedContainer[]>([]);
+  /** The grants that this host's networks and containers would need if it were a worker. */
+  readonly ownDockerSubjects = new ProvidedFact<readonly string[]>([]);
+  /** The bridge ports of the containers whose leases, and so names, are missing from the state. */
+  readonly portsWithLostLeases = new ProvidedFact<ReadonlySet<string>>(new Set());
+  /** The DNS name of each placed Compose service without the domain, once for each of its hosts. */
+  readonly placedNames = new ProvidedFact<readonly { name: string; host: PeerName }[]>([]);
 
   // Written by access.
   /** The keys are the publications' texts. A publication without an entry is open. */

@@ -4,6 +4,7 @@ import { formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.ts'
 import type { AddressService } from '../../workloads/addresses/address-service.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { WorkloadStoreSectionAccessor } from '../../workloads/registry/workload-store.ts';
+import type { FactsContext } from '../facts.ts';
 import { DockerEngineClient } from './engine-client.ts';
 import { type DockerLease, DockerLeases, getAllocatedAddress } from './leases.ts';
 import type { NetworkKind } from './network-entry.ts';
@@ -12,7 +13,9 @@ import type { DockerConfig } from './options.ts';
 import { type DockerState, dockerStateSection, type StoredLease } from './state.ts';
 import { VethManager } from './veth-manager.ts';
 
-export interface DockerContext extends FeatureContext<DockerConfig> {
+export type ParentContext = FeatureContext<DockerConfig> & FactsContext;
+
+export interface DockerContext extends ParentContext {
   /** The Docker section of `workloads.json`. */
   readonly saved: WorkloadStoreSectionAccessor<DockerState>;
   readonly engines: DockerEngineClient;
@@ -23,10 +26,7 @@ export interface DockerContext extends FeatureContext<DockerConfig> {
 }
 
 /** @param onChange Called whenever a lease or a network's settings have changed. */
-export function createDockerContext(
-  parent: FeatureContext<DockerConfig>,
-  onChange: () => void,
-): DockerContext {
+export function createDockerContext(parent: ParentContext, onChange: () => void): DockerContext {
   const { config, env, ipam, workloadStore } = parent;
   const saved = workloadStore.section(dockerStateSection);
   const engines = new DockerEngineClient(config.engineSockets);

@@ -16,12 +16,11 @@ import { openOptionalListener } from '../../lib/core/io/optional-listeners.ts';
 import { formatCidr, type Ip, stripPrefixLength } from '../../lib/core/ip.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
 import type { Scope } from '../../lib/core/scope.ts';
-import type { FeatureContext } from '../../workloads/context.ts';
 import type { ContainerEvent } from '../../workloads/registry/container-engine-api.ts';
 import type { WorkloadListener } from '../../workloads/registry/registry-runner.ts';
 import { ContainerNetworkConfigurator } from './container-network-configurator.ts';
 import { ContainerReconnector } from './container-reconnector.ts';
-import { createDockerContext, type DockerContext, isOpen } from './context.ts';
+import { createDockerContext, type DockerContext, isOpen, type ParentContext } from './context.ts';
 import { DeferredStarts } from './deferred-starts.ts';
 import { EndpointMonitor } from './endpoint-monitor.ts';
 import { EngineOutageMonitor } from './engine-outage-monitor.ts';
@@ -63,7 +62,7 @@ export class DockerService implements WorkloadListener {
   readonly #pluginSockets: HttpListener[] = [];
   #hasTriedToServe = false;
 
-  constructor(parent: FeatureContext<DockerConfig>, linger: Linger) {
+  constructor(parent: ParentContext, linger: Linger) {
     const context = createDockerContext(parent, () => this.#handleNetworkChange());
     this.#context = context;
     this.#binder = new PortBinder(context);

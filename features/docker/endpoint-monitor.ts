@@ -28,6 +28,7 @@ export class EndpointMonitor {
 
   constructor(context: DockerContext) {
     this.#context = context;
+    context.facts.portsWithLostLeases.provide(() => listPortsWithLostLeases(context));
     context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
     context.env.health.watch(() => context.leases.list().flatMap(explainLostAlias));
     context.env.health.watch(() => this.#containersWithoutIpv6Route.map(explainNoIpv6Route));
@@ -111,6 +112,13 @@ export class EndpointMonitor {
       if (attachment?.isUp) veths.addMulticastRoute(attachment);
     }
   }
+}
+
+function listPortsWithLostLeases({ hostDeps: { ip, netns }, leases }: DockerContext): Set<string> {
+  const leased = new Set(leases.listEndpoints().map(({ id }) => getEndpointHostVethName(id)));
+  // A new port gets its lease before the engine moves its other end into the container.
+  const moved = ip.links(netns.host).filter(({ peerNetnsId }) => peerNetnsId !== null);
+  return new Set(moved.map(({ name }) => name).filter(isEndpointPort)).difference(leased);
 }
 
 /** Compose reconnects containers without their aliases when a network's settings change. */

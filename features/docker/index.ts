@@ -7,9 +7,9 @@ import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts
 import type { SharedConfig } from '../../lib/api/router-context.ts';
 import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.ts';
 import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.ts';
-import type { FeatureContext } from '../../workloads/context.ts';
+import type { ParentContext } from './context.ts';
 import type { DockerService } from './docker-service.ts';
-import type { DockerConfig } from './options.ts';
+import { listPlacedNames } from './placements/index.ts';
 import type { Linger } from './resolver/resolver-manager.ts';
 
 /**
@@ -26,10 +26,13 @@ export async function preloadDockerModules({ engineSockets }: SharedConfig): Pro
  * lost query. Returns null if no container engine is configured.
  */
 export async function startDocker(
-  context: FeatureContext<DockerConfig>,
+  context: ParentContext,
   linger: Linger,
 ): Promise<DockerService | null> {
-  if (context.config.engineSockets.length === 0) return null;
+  const { members, facts, config } = context;
+  // An admin without a container engine also grants the names of placed services.
+  if (members !== null) facts.placedNames.provide(() => listPlacedNames(members));
+  if (config.engineSockets.length === 0) return null;
   // Such a router could not attach any container.
   if (isUnprivilegedRelay()) return null;
   const { DockerService } = await import('./docker-service.ts');

@@ -11,6 +11,7 @@
  */
 
 import type { Clock } from '../../lib/core/clock.ts';
+import { createFactMap } from '../../lib/core/facts.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.ts';
 import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.ts';
 import { isForIpv6 } from './state.ts';
@@ -67,7 +68,7 @@ export class DockerLeases {
    * The leases, keyed by address and ordered from least to most recently changed. The size of the
    * map is limited by the size of the IP allocation range.
    */
-  readonly #leases = new Map<Ip, DockerLease>();
+  readonly #leases = createFactMap<Ip, DockerLease>();
   readonly #clock: Clock;
   readonly #onChange: () => void;
 

@@ -5,6 +5,7 @@
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.ts';
 import { equalBytes } from '../../lib/core/bytes.ts';
+import { announce, createFactMap, dependOn, derive } from '../../lib/core/facts.ts';
 import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.ts';
 import {
   type Cidr,
@@ -17,6 +18,7 @@ import {
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { RecordStore } from '../../mesh/records/record-store.ts';
 import { HOST_RECORD_TYPE } from '../../mesh/records/signed-record.ts';
+import type { ClosedNetwork, UngrantedContainer } from '../facts.ts';
 import { getMacRange } from './container-macs.ts';
 import {
   decodeIpv6Record,
@@ -61,26 +63,29 @@ interface NetworkDirectoryDeps {
 }
 
 interface Index {
-  readonly claims: readonly SubnetClaim[];
   /** The key is the network and the name, separated by a space. */
   readonly byName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
   /** The admins' part of `byName`. */
   readonly adminsByName: ReadonlyMap<string, readonly ListedNetworkEntry[]>;
   readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
-  readonly dualStack: readonly ListedNetworkEntry[];
 }
 
 export class NetworkDirectory {
   readonly #listeners: (() => void)[] = [];
   readonly #deps: NetworkDirectoryDeps;
   /** The record store limits the number of hosts. */
-  readonly #entriesByHost = new Map<PeerName, readonly ListedNetworkEntry[]>();
+  readonly #entriesByHost = createFactMap<PeerName, readonly ListedNetworkEntry[]>();
   /** The last complete entries of each host that has an unreadable record. */
   readonly #keptByHost = new Map<PeerName, readonly NetworkEntry[]>();
   /** The contents of this host's records, by record number. */
   #localRecords: readonly Uint8Array[] = [];
   #localIpv6Record: Uint8Array = new Uint8Array(0);
-  #cachedIndex: Index | null = null;
+  readonly #counted = derive(() => this.#listCounted(), Object.is);
+  readonly #claims = derive(() => listClaims(this.#counted.value, this.#deps.derivedRange));
+  readonly #index = derive(
+    () => buildIndex(this.#counted.value, (host) => this.#deps.isGranted(host, EVERY_SUBJECT)),
+    Object.is,
+  );
 
   constructor(deps: NetworkDirectoryDeps) {
     this.#deps = deps;
@@ -134,14 +139,32 @@ export class NetworkDirectory {
       }));
   }
 
+  /** @param allocationRange Any workload may get an address there. */
+  mapClosedNetworks(allocationRange: Cidr | undefined): Map<PeerName, ClosedNetwork[]> {
+    const byHost = new Map<PeerName, ClosedNetwork[]>();
+    for (const { origin, network: name, kind, subnet } of this.claims) {
+      if (kind === 'open') continue;
+      const isShared = allocationRange !== undefined && cidrsOverlap(subnet, allocationRange);
+      const addresses = isShared
+        ? (this.#entriesByHost.get(origin) ?? [])
+            .filter(({ network }) => network === name)
+            .flatMap(listAddresses)
+        : null;
+      const hasMacs = kind === 'automatic' && !isIpv6(subnet.address);
+      const macs = hasMacs ? getMacRange({ kind, network: name }, subnet) : null;
+      byHost.getOrInsert(origin, []).push({ name, subnet, addresses, macs });
+    }
+    return byHost;
+  }
+
   /** The subnets of every host's networks, once for each host. */
   get claims(): readonly SubnetClaim[] {
-    return this.#index.claims;
+    return this.#claims.value;
   }
 
   /** @param name A container's name or alias in lower case, without a final dot. */
   findByName(network: string, name: string): readonly ListedNetworkEntry[] {
-    return (this.#index.byName.get(`${network} ${name}`) ?? []).filter(
+    return (this.#index.value.byName.get(`${network} ${name}`) ?? []).filter(
       (entry) => entry.origin === this.#deps.localPeer || !this.#lacksNameGrant(entry, name),
     );
   }
@@ -156,7 +179,7 @@ export class NetworkDirectory {
    * then not answer for the name from another network either.
    */
   isNameWithheld(host: PeerName, network: string, name: string): boolean {
-    const kind = this.#index.byName.get(`${network} ${name}`)?.[0]?.kind;
+    const kind = this.#index.value.byName.get(`${network} ${name}`)?.[0]?.kind;
     if (kind === undefined || host === this.#deps.localPeer) return false;
     if (kind !== 'open' && !this.mayJoin(host, network)) return true;
     return this.#isAdminsName(host, network, name);
@@ -165,7 +188,7 @@ export class NetworkDirectory {
   /**
    * Lists the containers whose hosts lack the grant for their network, or for one of their names.
    */
-  listUngranted(): { host: PeerName; subject: string; address: Ip }[] {
+  listUngranted(): UngrantedContainer[] {
     return [...this.#entriesByHost.values()].flat().flatMap((entry) => {
       const { origin: host, network, address, names } = entry;
       if (address === null) return [];
@@ -187,16 +210,16 @@ export class NetworkDirectory {
   }
 
   handleGrantsChanged(): void {
-    this.#cachedIndex = null;
+    announce(this);
   }
 
   findByAddress(address: Ip): ListedNetworkEntry | null {
-    return this.#index.byAddress.get(address) ?? null;
+    return this.#index.value.byAddress.get(address) ?? null;
   }
 
   /** Lists the containers on all hosts that have IPv6. */
   listDualStack(): readonly ListedNetworkEntry[] {
-    return this.#index.dualStack;
+    return this.#counted.value.filter(({ ipv6 }) => ipv6 !== undefined);
   }
 
   report(): DockerNetworkReport[] {
@@ -255,20 +278,12 @@ export class NetworkDirectory {
     const listed = entries.map((entry) => ({ ...entry, origin }));
     if (listed.length === 0) this.#entriesByHost.delete(origin);
     else this.#entriesByHost.set(origin, listed);
-    this.#cachedIndex = null;
     for (const listener of this.#listeners) listener();
-  }
-
-  get #index(): Index {
-    const { isGranted, derivedRange = null } = this.#deps;
-    this.#cachedIndex ??= buildIndex(this.#listCounted(), derivedRange, (host) =>
-      isGranted(host, EVERY_SUBJECT),
-    );
-    return this.#cachedIndex;
   }
 
   /** Leaves out what other hosts have published without a grant. */
   #listCounted(): ListedNetworkEntry[] {
+    dependOn(this);
     const { localPeer } = this.#deps;
     // Sorting makes the result independent of the order in which the records arrived.
     const all = [...this.#entriesByHost]
@@ -298,7 +313,7 @@ export class NetworkDirectory {
    */
   #isAdminsName(host: PeerName, network: string, name: string): boolean {
     const { isGranted, listDnsNames } = this.#deps;
-    const owners = this.#index.adminsByName.get(`${network} ${name}`) ?? [];
+    const owners = this.#index.value.adminsByName.get(`${network} ${name}`) ?? [];
     const mayReplicate = ({ kind, origin, address }: ListedNetworkEntry): boolean =>
       kind !== 'open' && listDnsNames(origin, address as Ip).some((each) => isGranted(host, each));
     return owners.length > 0 && !isGranted(host, name) && !owners.some(mayReplicate);
@@ -308,23 +323,35 @@ export class NetworkDirectory {
 const listAddresses = ({ address, ipv6 }: NetworkEntry): Ip[] =>
   [address, ipv6?.address].flatMap((each) => each ?? []);
 
-function buildIndex(
+function listClaims(
   entries: readonly ListedNetworkEntry[],
-  derivedRange: Cidr | null,
-  isAdmin: (host: PeerName) => boolean,
-): Index {
-  const adminsByName = new Map<string, ListedNetworkEntry[]>();
+  derivedRange: Cidr | null | undefined,
+): SubnetClaim[] {
   const claims = new Map<string, SubnetClaim>();
-  const byName = new Map<string, ListedNetworkEntry[]>();
-  const byAddress = new Map<Ip, ListedNetworkEntry>();
   for (const entry of entries) {
-    const { origin, network, kind, address, ipv6, names } = entry;
+    const { origin, network, kind, address, ipv6 } = entry;
     const hasOwnIpv6 = ipv6 !== undefined && !(derivedRange && cidrsOverlap(derivedRange, ipv6));
     for (const subnet of hasOwnIpv6 ? [entry.subnet, networkOf(ipv6)] : [entry.subnet]) {
       const claim = `${origin} ${network} ${formatCidr(subnet)}`;
       const isInUse = address !== null || claims.get(claim)?.isInUse === true;
       claims.set(claim, { origin, network, kind, subnet, isInUse });
     }
+  }
+  // The order must not depend on the containers, or their starts would change the result.
+  return [...claims.values()].sort(
+    (a, b) => a.origin - b.origin || Number(a.network > b.network) - Number(a.network < b.network),
+  );
+}
+
+function buildIndex(
+  entries: readonly ListedNetworkEntry[],
+  isAdmin: (host: PeerName) => boolean,
+): Index {
+  const adminsByName = new Map<string, ListedNetworkEntry[]>();
+  const byName = new Map<string, ListedNetworkEntry[]>();
+  const byAddress = new Map<Ip, ListedNetworkEntry>();
+  for (const entry of entries) {
+    const { origin, network, address, names } = entry;
     if (address === null) continue;
     for (const each of listAddresses(entry)) byAddress.set(each, entry);
     for (const key of names.map((name) => `${network} ${name}`)) {
@@ -332,6 +359,5 @@ function buildIndex(
       if (isAdmin(origin)) adminsByName.getOrInsert(key, []).push(entry);
     }
   }
-  const dualStack = entries.filter(({ ipv6 }) => ipv6 !== undefined);
-  return { claims: [...claims.values()], byName, adminsByName, byAddress, dualStack };
+  return { byName, adminsByName, byAddress };
 }

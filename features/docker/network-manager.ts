@@ -8,6 +8,7 @@ import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.ts';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { createFactMap } from '../../lib/core/facts.ts';
 import { formatCidr, parseCidr } from '../../lib/core/ip.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
@@ -39,7 +40,7 @@ export class DockerNetworkManager {
   /** Called whenever the result of `list()` changes. */
   readonly #onChange: () => void;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
-  readonly #networks: Map<string, DockerNetworkSettings>;
+  readonly #networks = createFactMap<string, DockerNetworkSettings>();
   /** The errors of the last `prepare`, by engine socket. */
   #failures: ReadonlyMap<string, string> = new Map();
 
@@ -51,7 +52,7 @@ export class DockerNetworkManager {
   ) {
     this.#context = context;
     this.#engines = engines;
-    this.#networks = new Map(stored);
+    for (const [id, settings] of stored) this.#networks.set(id, settings);
     this.#onChange = onChange;
     context.env.health.watch(() =>
       [...this.#failures].map(([socket, reason]) =>

@@ -105,10 +105,26 @@ export class NetworkCoordinator {
     this.#hasInheritedTables = state.kind === 'inherited' && state.hasTables;
     this.handleLocalChange();
     this.directory.start();
+    this.#provideFacts();
     context.names?.server.avoid((ip) => {
       const entry = this.directory.findByAddress(ip);
       return entry !== null && (entry.kind === 'automatic' || isIpv6(ip));
     });
+  }
+
+  #provideFacts(): void {
+    const { directory } = this;
+    const { facts, ipam } = this.#context;
+    facts.closedNetworks.provide(() => directory.mapClosedNetworks(ipam?.universe));
+    facts.dockerClaims.provide(() =>
+      [...facts.closedNetworks.value].flatMap(([origin, networks]) =>
+        networks.flatMap(({ name: network, subnet, addresses }) =>
+          addresses === null ? { origin, network, subnet } : [],
+        ),
+      ),
+    );
+    facts.ungrantedContainers.provide(() => directory.listUngranted());
+    facts.ownDockerSubjects.provide(() => [...new Set(directory.listOwnSubjects())].sort());
   }
 
   /** Lists the parts of the allocation range from which closed networks take their addresses. */

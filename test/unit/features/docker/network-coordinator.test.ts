@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DockerContext } from '../../../../features/docker/context.ts';
 import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.ts';
+import { FeatureFacts } from '../../../../features/facts.ts';
 import { parseCidr } from '../../../../lib/core/ip.ts';
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
@@ -17,6 +18,7 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
   const coordinator = new NetworkCoordinator(
     fake<DockerContext>({
       env,
+      facts: new FeatureFacts(),
       names: null,
       isSynced: () => false,
       hasWaitedForPeers: () => false,
