@@ -3,8 +3,10 @@
  * lookup, so it covers all record types and channels, and does not depend on whether a record or a
  * certificate arrived first.
  */
+
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
 import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
+import { dependOn } from '../lib/core/facts.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { DnsNameEntry } from './name-entry.ts';
 
@@ -47,6 +49,8 @@ export class HostNameGuard {
     if (owner !== null) {
       return origin === owner && (isHostAddressEntry(entry) || containerId === EXTERNAL_ADDRESS_ID);
     }
+    // `DnsNameTable.handleHostNamesChanged` announces the changes of `lacksGrant`.
+    dependOn(this);
     if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return !this.lacksGrant(entry);
     // A name in another domain never resolves, and is needed to report the misconfiguration.
     const label = this.#labelOf(hostname);

@@ -3,9 +3,14 @@
  * that have received the same entries have equal tables, whatever the order of arrival. See
  * `isNewerNameEntry` in name-entry.ts for the merge rule.
  * Source: spec/weave-net-2/weavedns.md 2, 4.3, 5.
+ *
+ * Each key of an index is a fact (lib/core/facts.ts), so a lookup depends only on its own name,
+ * address, container or peer. `all` and `revision` depend on the whole table.
  */
 
+import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
 import { canonicalizeDomainName, parentDomain, ROOT_DOMAIN } from '../lib/core/domain-name.ts';
+import { announce, dependOn, OwnedFact } from '../lib/core/facts.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { HostNameGuard } from './host-name-guard.ts';
 import {
@@ -73,6 +78,8 @@ export class DnsNameTable {
   readonly #byReverseName = new Map<string, EntriesByKey>();
   /** The local peer's live entries, keyed by container ID. */
   readonly #byContainer = new Map<string, EntriesByKey>();
+  /** The live entries that hosts have registered for themselves, keyed by record type. */
+  readonly #hostEntriesByType = new Map<string, EntriesByKey>();
   readonly localPeer: PeerName | null;
   /** Hides records that misuse a certified host name. Null in a network without a password. */
   readonly guard: HostNameGuard | null;
@@ -91,7 +98,7 @@ export class DnsNameTable {
    */
   readonly #tombstoneCountByPeer = new Map<PeerName, number>();
   /** The last A records of the peers that were dropped, oldest first. They are never served. */
-  #droppedPeerEntries: readonly DnsNameEntry[] = [];
+  readonly #droppedPeerEntries = new OwnedFact<readonly DnsNameEntry[]>([]);
   #size = 0;
   #revision = 0;
 
@@ -109,6 +116,7 @@ export class DnsNameTable {
    * cached data is out of date.
    */
   get revision(): number {
+    dependOn(this);
     return this.#revision;
   }
 
@@ -122,10 +130,12 @@ export class DnsNameTable {
   }
 
   get size(): number {
+    dependOn(this);
     return this.#size;
   }
 
   get tombstoneCount(): number {
+    dependOn(this);
     let count = 0;
     for (const ofOrigin of this.#tombstoneCountByPeer.values()) count += ofOrigin;
     return count;
@@ -133,6 +143,7 @@ export class DnsNameTable {
 
   /** Yields all entries, including tombstones, in no particular order. */
   *all(): IterableIterator<DnsNameEntry> {
+    dependOn(this);
     for (const entries of this.#byOrigin.values()) yield* entries.values();
   }
 
@@ -144,11 +155,11 @@ export class DnsNameTable {
   }
 
   entriesOf(origin: PeerName): Iterable<DnsNameEntry> {
-    return this.#byOrigin.get(origin)?.values() ?? [];
+    return read(this.#byOrigin, origin)?.values() ?? [];
   }
 
   find(entry: Omit<DnsNameEntry, 'version' | 'tombstone'>): DnsNameEntry | undefined {
-    return this.#byOrigin.get(entry.origin)?.get(computeNameEntryKey(entry));
+    return read(this.#byOrigin, entry.origin)?.get(computeNameEntryKey(entry));
   }
 
   /**
@@ -161,7 +172,7 @@ export class DnsNameTable {
 
   /** Like `lookUp`, but includes the entries that `guard` hides. */
   lookUpWithHidden(name: string): Iterable<DnsNameEntry> {
-    return listSorted(this.#byName.get(name));
+    return listSorted(read(this.#byName, name));
   }
 
   /** Like `all`, but omits the entries that `guard` hides. */
@@ -172,10 +183,12 @@ export class DnsNameTable {
   /** Invalidates all cached lookups. Call this when `guard` may hide other entries than before. */
   handleHostNamesChanged(): void {
     this.#revision++;
+    if (this.guard !== null) announce(this.guard);
     this.#notify(null);
   }
 
   #notify(changed: DnsNameEntry | null): void {
+    announce(this);
     for (const listener of this.#listeners) listener(changed);
   }
 
@@ -184,9 +197,14 @@ export class DnsNameTable {
     return guard === null ? entries : [...entries].filter((entry) => guard.allows(entry));
   }
 
+  /** Returns the visible A records that hosts have registered for themselves. */
+  listHostEntries(): Iterable<DnsNameEntry> {
+    return this.#filterVisible(listSorted(read(this.#hostEntriesByType, 'A')));
+  }
+
   /** Returns the local peer's live entries for a container. */
   entriesOfContainer(containerId: string): Iterable<DnsNameEntry> {
-    return this.#byContainer.get(containerId)?.values() ?? [];
+    return read(this.#byContainer, containerId)?.values() ?? [];
   }
 
   /**
@@ -194,7 +212,7 @@ export class DnsNameTable {
    * with a dot.
    */
   hasNamesBelow(name: string): boolean {
-    return this.#subdomainCounts.has(name);
+    return read(this.#subdomainCounts, name) !== undefined;
   }
 
   /**
@@ -206,7 +224,7 @@ export class DnsNameTable {
   }
 
   lookUpReverseWithHidden(name: string): Iterable<DnsNameEntry> {
-    return listSorted(this.#byReverseName.get(name));
+    return listSorted(read(this.#byReverseName, name));
   }
 
   /**
@@ -240,8 +258,8 @@ export class DnsNameTable {
   dropPeer(origin: PeerName): void {
     const entries = this.#byOrigin.get(origin);
     if (entries === undefined) return;
-    this.#droppedPeerEntries = [
-      ...this.#droppedPeerEntries.filter((entry) => entry.origin !== origin),
+    this.#droppedPeerEntries.value = [
+      ...this.#droppedPeerEntries.value.filter((entry) => entry.origin !== origin),
       ...[...entries.values()].filter((entry) => entry.type === 'A' && isLiveNameEntry(entry)),
     ].slice(-MAX_LAST_SEEN_ENTRIES);
     for (const [identity, entry] of entries) this.#drop(identity, entry);
@@ -252,16 +270,21 @@ export class DnsNameTable {
    * that `guard` hides are omitted.
    */
   get droppedPeerEntries(): readonly DnsNameEntry[] {
-    const entries = this.#droppedPeerEntries.filter(({ origin }) => !this.hasEntriesOf(origin));
+    const entries = this.#droppedPeerEntries.value.filter(
+      ({ origin }) => !this.hasEntriesOf(origin),
+    );
     return [...this.#filterVisible(entries)];
   }
 
   /** Discards the `droppedPeerEntries` of the peers that will not return. */
   forgetDroppedPeers(isRemoved: (peer: PeerName) => boolean): void {
-    this.#droppedPeerEntries = this.#droppedPeerEntries.filter(({ origin }) => !isRemoved(origin));
+    this.#droppedPeerEntries.value = this.#droppedPeerEntries.value.filter(
+      ({ origin }) => !isRemoved(origin),
+    );
   }
 
   hasEntriesOf(origin: PeerName): boolean {
+    dependOn(this, origin);
     return this.#byOrigin.has(origin);
   }
 
@@ -322,6 +345,7 @@ export class DnsNameTable {
   #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
     if (known !== undefined) this.#removeFromIndexes(identity, known);
     const isFirst = addTo(this.#byOrigin, entry.origin, identity, entry);
+    if (isFirst) announce(this, entry.origin);
     this.#size++;
     if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
     else addToCount(this.#tombstoneCountByPeer, entry.origin, 1);
@@ -331,12 +355,12 @@ export class DnsNameTable {
 
   #drop(identity: string, entry: DnsNameEntry): void {
     this.#removeFromIndexes(identity, entry);
-    const entries = this.#byOrigin.get(entry.origin);
-    entries?.delete(identity);
+    const isLast = removeFrom(this.#byOrigin, entry.origin, identity);
     this.#revisions.set(entry.origin, ++this.#revision);
     if (isLiveNameEntry(entry)) this.#notify(entry);
-    if (entries?.size !== 0) return;
-    this.#byOrigin.delete(entry.origin);
+    else announce(this);
+    if (!isLast) return;
+    announce(this, entry.origin);
     this.#revisions.delete(entry.origin);
     this.#notify(null);
   }
@@ -352,6 +376,8 @@ export class DnsNameTable {
     if (removeFrom(this.#byName, name, identity)) this.#countSubdomain(name, -1);
     if (isAddressRecord(entry))
       removeFrom(this.#byReverseName, toReverseLookupName(entry), identity);
+    if (entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID)
+      removeFrom(this.#hostEntriesByType, entry.type, identity);
     if (entry.origin === this.localPeer) {
       removeFrom(this.#byContainer, entry.containerId, identity);
     }
@@ -362,6 +388,8 @@ export class DnsNameTable {
     if (addTo(this.#byName, name, identity, entry)) this.#countSubdomain(name, 1);
     if (isAddressRecord(entry))
       addTo(this.#byReverseName, toReverseLookupName(entry), identity, entry);
+    if (entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID)
+      addTo(this.#hostEntriesByType, entry.type, identity, entry);
     if (entry.origin === this.localPeer) {
       addTo(this.#byContainer, entry.containerId, identity, entry);
     }
@@ -388,6 +416,12 @@ function listSorted(entries: EntriesByKey | undefined): readonly DnsNameEntry[] 
   );
 }
 
+/** Looks up a key of an index, and depends on it. */
+function read<Key, Value>(index: ReadonlyMap<Key, Value>, key: Key): Value | undefined {
+  dependOn(index, key);
+  return index.get(key);
+}
+
 /** Adds an entry to an index under `key`. Returns true if it is the first entry with that key. */
 function addTo<Key>(
   index: Map<Key, EntriesByKey>,
@@ -395,6 +429,7 @@ function addTo<Key>(
   identity: string,
   entry: DnsNameEntry,
 ): boolean {
+  announce(index, key);
   const entries = index.get(key);
   if (entries !== undefined) {
     entries.set(identity, entry);
@@ -406,9 +441,10 @@ function addTo<Key>(
 }
 
 /** Removes an entry from an index. Returns true if it was the last entry stored under `key`. */
-function removeFrom(index: Map<string, EntriesByKey>, key: string, identity: string): boolean {
+function removeFrom<Key>(index: Map<Key, EntriesByKey>, key: Key, identity: string): boolean {
   const entries = index.get(key);
   if (entries === undefined) return false;
+  announce(index, key);
   entries.delete(identity);
   sortedEntries.delete(entries);
   return entries.size === 0 && index.delete(key);
@@ -417,6 +453,8 @@ function removeFrom(index: Map<string, EntriesByKey>, key: string, identity: str
 /** Adjusts the count for a key, and removes the key when its count reaches zero. */
 function addToCount<Key>(counts: Map<Key, number>, key: Key, step: 1 | -1): void {
   const count = (counts.get(key) ?? 0) + step;
+  // Readers only ask whether there is a count.
+  if (count === 0 || count === step) announce(counts, key);
   if (count === 0) counts.delete(key);
   else counts.set(key, count);
 }

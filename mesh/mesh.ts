@@ -12,6 +12,9 @@
  *
  * A component calls the components that were constructed before it directly. It notifies later ones
  * through a `MeshEvent`, and `#dispatch` lists the consequences of each event.
+ *
+ * What features read about peers is a fact (lib/core/facts.ts): who is present or reachable, their
+ * names, states and endpoints. Sessions, links, durations and `status` are not.
  */
 
 import { strict as assert } from 'node:assert';
@@ -406,13 +409,12 @@ export class Mesh {
 
   /** Returns true if messages have a route to the peer. */
   canReach(peer: PeerName): boolean {
-    const routes = this.#topology.routes.routesForGossip(this.#nowMs);
-    return peer === this.#options.name || routes.unicastHop(peer) !== undefined;
+    return peer === this.#options.name || this.#topology.routes.canReach(peer, this.#nowMs);
   }
 
   /** Returns a peer's entry in the topology, without waiting for the next route calculation. */
   findPeer(peer: PeerName): PeerEntry | undefined {
-    return this.topology.peers.get(peer);
+    return this.topology.find(peer);
   }
 
   /** Returns the entries of all peers in the topology, including this one. */
@@ -660,6 +662,7 @@ export class Mesh {
     if (this.#gossipAtMs !== null && nowMs >= this.#gossipAtMs) {
       this.#gossipAtMs = nowMs + GOSSIP_INTERVAL_MS;
       this.#peerStates.clearReturnedHosts();
+      this.#peerStates.announceLateHosts();
       this.endpoints.refresh();
       this.#probeOwnAddress(nowMs);
       this.#gossip.spreadCompleteState();
@@ -1075,6 +1078,7 @@ export class Mesh {
     const link = { name, nickname, uid, shortId, ...address };
     const needsFullState = this.#topology.addLink({ ...link, comparesDigests: digests }, nowMs);
     this.#gossip.addConnection(connId, digests, nowMs);
+    this.catchUp.handleNeighboursChanged();
     this.#gossip.syncNewConnection(connId, outbound, needsFullState);
     this.#neighbours.handleAdmitted(session, nowMs);
     this.#relayedPeers.holePuncher?.handleConnected(name);
@@ -1101,6 +1105,7 @@ export class Mesh {
       if (!superseded) this.#topology.removeLink(session.introduction.name, nowMs);
       this.#linkAvoidance.handleClosed(session.introduction.name, nowMs);
       this.#gossip.removeConnection(connId);
+      this.catchUp.handleNeighboursChanged();
       if (session.isPunched) this.#relayedPeers.handleLinksChanged();
     }
     this.#neighbours.handleEnded(session, reason, nowMs);

@@ -10,6 +10,7 @@
 
 import { isDockerBridge } from '../../lib/core/containers.ts';
 import { errorCode } from '../../lib/core/errors.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { describeBindError } from '../../lib/core/listen-address.ts';
 import type { Logger } from '../../lib/core/log.ts';
@@ -105,6 +106,7 @@ export class DnsListeners {
   }
 
   #bindingsOn(port: number): readonly BoundAddress[] {
+    dependOn(this);
     return [...this.#boundAddresses].filter((binding) => binding.port === port);
   }
 
@@ -174,6 +176,7 @@ export class DnsListeners {
       if (!isPortInUse(failed)) chosen = { port: port + offset, failed };
     }
     this.#activePort = chosen.port;
+    if (chosen.port !== previous) announce(this);
     this.#bindErrorByAddress = chosen.failed;
     // Keep the previous port until the next refresh, because the redirect still points to it.
     const ports = [port, chosen.port, previous];
@@ -206,6 +209,7 @@ export class DnsListeners {
       });
       binding.sockets.push(udp);
       this.#boundAddresses.add(binding);
+      announce(this);
     } catch (error) {
       await tcp.close();
       throw error;
@@ -214,6 +218,7 @@ export class DnsListeners {
 
   async #unbind(binding: BoundAddress): Promise<void> {
     this.#boundAddresses.delete(binding);
+    announce(this);
     await Promise.all(binding.sockets.map((socket) => socket.close()));
   }
 }

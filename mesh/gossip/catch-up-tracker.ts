@@ -9,6 +9,7 @@
  *
  * A router that is alone, or has only Weave Net 2 neighbours, stays behind.
  */
+import { announce, dependOn, OwnedFact } from '../../lib/core/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** How long a slow neighbour can delay the work that deletes nothing. */
@@ -28,7 +29,7 @@ export interface CatchUpDeps {
 
 export class CatchUpTracker {
   readonly #deps: CatchUpDeps;
-  #phase: 'behind' | 'overdue' | 'matched' | 'complete' = 'behind';
+  readonly #phase = new OwnedFact<'behind' | 'overdue' | 'matched' | 'complete'>('behind');
   #startMs: number | null = null;
   #compareAtMs = 0;
 
@@ -38,26 +39,38 @@ export class CatchUpTracker {
 
   /** Whether a record that this router lacks can be taken not to exist. It then stays true. */
   get isComplete(): boolean {
-    return this.#phase === 'complete';
+    return this.#phase.value === 'complete';
   }
 
   /** Whether records are expected from a neighbour. It is true for at most CATCH_UP_LIMIT_MS. */
   get isPending(): boolean {
-    return this.#phase === 'behind' && this.#deps.neighbours().length > 0;
+    return this.#phase.value === 'behind' && this.isComparing;
   }
 
-  /** Call this twice a second. */
+  /** Whether `poll` has work to do. */
+  get isComparing(): boolean {
+    if (this.isComplete) return false;
+    dependOn(this);
+    return this.#deps.neighbours().length > 0;
+  }
+
+  handleNeighboursChanged(): void {
+    announce(this);
+  }
+
+  /** Call this twice a second while `isComparing`. */
   poll(nowMs: number): void {
     const { neighbours, members, hasAnnouncement, pollMatch } = this.#deps;
-    if (this.isComplete || neighbours().length === 0) return;
+    if (!this.isComparing) return;
     this.#startMs ??= nowMs;
     const elapsedMs = nowMs - this.#startMs;
-    if (this.#phase === 'behind' && elapsedMs >= CATCH_UP_LIMIT_MS) this.#phase = 'overdue';
+    if (this.#phase.value === 'behind' && elapsedMs >= CATCH_UP_LIMIT_MS)
+      this.#phase.value = 'overdue';
     if (nowMs < this.#compareAtMs) return;
     this.#compareAtMs = nowMs + Math.min(elapsedMs * BACKOFF_RATIO, MAX_PAUSE_MS);
     const knowsMembers = members().every(({ name }) => hasAnnouncement(name));
-    if (this.#phase === 'matched' && !knowsMembers) return;
+    if (this.#phase.value === 'matched' && !knowsMembers) return;
     if (neighbours().every(hasAnnouncement) && pollMatch())
-      this.#phase = knowsMembers ? 'complete' : 'matched';
+      this.#phase.value = knowsMembers ? 'complete' : 'matched';
   }
 }

@@ -44,7 +44,7 @@ export const createGrant = (subject: string, holder: string, author: PeerName): 
 export const formatFullGrantKey = (key: Holder): string =>
   `grant ${EVERY_SUBJECT} ${hostHolder(key)}`;
 
-/** The grants at one moment. Create a new object whenever the trust store changes. */
+/** The grants at one moment. Create a new object whenever a grant or a member changes. */
 export class Grants {
   /** The admins, and the hosts that a password rotation has demoted, until they lose `*`. */
   readonly admins = new Set<PeerName>();
@@ -56,12 +56,13 @@ export class Grants {
   readonly #workersBySubject = new Map<string, PeerName[]>();
   readonly #workersByPattern = new Map<string, PeerName[]>();
 
-  constructor(store: Pick<TrustStore, 'policies' | 'certificates' | 'acceptedKeyOf'>) {
+  constructor(store: Pick<TrustStore, 'policiesOf' | 'certificates' | 'acceptedKeyOf'>) {
     const signed = new Map<string, string[]>();
-    for (const entry of store.policies.values()) {
-      const { type, text, isActive, hasUnknownFields } = entry;
+    const entries = store.policiesOf('grant');
+    for (const entry of entries.values()) {
+      const { text, isActive, hasUnknownFields } = entry;
       const [subject = ''] = text.split(' ');
-      if (type === 'grant' && isActive && !hasUnknownFields && isGrantSubject(subject))
+      if (isActive && !hasUnknownFields && isGrantSubject(subject))
         signed.getOrInsert(holderOfGrant(entry), []).push(subject);
     }
     for (const name of store.certificates.keys()) {
@@ -71,7 +72,7 @@ export class Grants {
         this.byHolder.getOrInsertComputed(holder, () => signed.get(holder) ?? []),
       );
       // Any entry for `*`, such as a withdrawal, takes the place of the flag.
-      if (key.isAdmin || (key.wasAdmin && !store.policies.has(formatFullGrantKey(key))))
+      if (key.isAdmin || (key.wasAdmin && !entries.has(formatFullGrantKey(key))))
         this.admins.add(name);
       else this.byWorker.set(name, [...new Set(subjects)].sort());
       for (const subject of this.byWorker.get(name) ?? []) {

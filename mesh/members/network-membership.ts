@@ -5,6 +5,7 @@
  *
  * This class adds the local identity, the password and the admin's commands to the trust store
  * (trust-store.ts). It does no I/O. Listeners replicate the changes and save them to disk.
+ * Everything that it shows is a fact (lib/core/facts.ts).
  */
 
 import { strict as assert } from 'node:assert';
@@ -18,6 +19,7 @@ import {
 } from '../../lib/core/crypto/network-password.ts';
 import { toDnsLabel } from '../../lib/core/domain-name.ts';
 import { DecodeError, RequestError } from '../../lib/core/errors.ts';
+import { derive, OwnedFact } from '../../lib/core/facts.ts';
 import { EVERY_SUBJECT } from '../../lib/core/grant.ts';
 import { MAX_PEERS } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
@@ -141,17 +143,26 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   readonly #listeners: ((change: MembershipChange) => void)[] = [];
   readonly #firstSeenMsById: Map<string, number>;
   readonly #configuredCaKey: string | null;
-  /** The credentials of the current CA key, or null on a worker. */
-  #ca: CaCredentials | null = null;
-  #tokenEpoch: string;
+  readonly #credentials = new OwnedFact<CaCredentials | null>(null, Object.is);
+  readonly #tokenEpoch: OwnedFact<string>;
   /** The serial of the last ephemeral certificate that this process has issued. */
   #lastSerial: CertificateSerial | null = null;
-  /** The cached result of `list`, or null after a change. */
-  #cachedMemberSummaries: readonly MemberSummary[] | null = null;
-  /** The latest revocation of each peer name, or null after a change. */
-  #revokedNames: Map<PeerName, Pick<KeyRevocation, 'reason' | 'sequence'>> | null = null;
-  #hostNames: CertifiedHostNames | null = null;
-  #grants: Grants | null = null;
+  readonly #summaries = derive(
+    () =>
+      [...this.#store.certificates.keys()].flatMap((name) =>
+        this.#store.unrevokedKeysOf(name).map((key, rank) => this.#summarise(key, rank)),
+      ),
+    Object.is,
+  );
+  readonly #latestRevocations = derive(() => {
+    const latest = new Map<PeerName, Pick<KeyRevocation, 'reason' | 'sequence'>>();
+    // An expiry is remembered for a while after its revocation has been discarded.
+    for (const name of this.#store.expiredKeys.values()) latest.set(name, { reason: 'expired' });
+    for (const entry of this.revocations()) latest.set(entry.name, entry);
+    return latest;
+  }, Object.is);
+  readonly #hostNames = derive(() => new CertifiedHostNames(this.#nameHolders()), Object.is);
+  readonly #grants = derive(() => new Grants(this.#store), Object.is);
 
   /**
    * Restores the saved state, and then applies the join grant or the configured password.
@@ -175,7 +186,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.#deps = deps;
     this.#keyId = computeHostKeyId(hostKey.publicKey);
     this.#configuredCaKey = configured?.caKey ?? null;
-    this.#tokenEpoch = state?.tokenEpoch ?? this.#newTokenEpoch();
+    this.#tokenEpoch = new OwnedFact(state?.tokenEpoch ?? this.#newTokenEpoch());
     this.#firstSeenMsById = new Map(Object.entries(state?.firstSeenMs ?? {}));
     const records = state === null ? [] : restoreRecords(state, state.keyId !== this.#keyId);
     this.#store = new TrustStore(
@@ -185,7 +196,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     this.store = this.#store;
     if (state?.password) {
       const { text, caSeed } = state.password;
-      this.#ca = deriveCaCredentials({ text: decodeHex(text), caSeed: decodeHex(caSeed) });
+      this.#credentials.value = deriveCaCredentials({
+        text: decodeHex(text),
+        caSeed: decodeHex(caSeed),
+      });
     }
 
     if (grant !== null) this.join(grant);
@@ -214,7 +228,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
    * discarded records may have revoked it.
    */
   get tokenEpoch(): string {
-    return this.#tokenEpoch;
+    return this.#tokenEpoch.value;
   }
 
   get status(): LocalMemberStatus {
@@ -295,16 +309,14 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return this.#store.acceptedKeyOf(name)?.publicKey ?? null;
   }
 
-  /** What each member may run. The object is replaced whenever the membership changes. */
+  /** What each member may run. The object is replaced when a grant or a member changes. */
   get grants(): Grants {
-    this.#grants ??= new Grants(this.#store);
-    return this.#grants;
+    return this.#grants.value;
   }
 
-  /** The members' host names. The object is replaced whenever the membership changes. */
+  /** The members' host names. The object is replaced when a member changes. */
   get hostNames(): CertifiedHostNames {
-    this.#hostNames ??= new CertifiedHostNames(this.#nameHolders());
-    return this.#hostNames;
+    return this.#hostNames.value;
   }
 
   /**
@@ -354,18 +366,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns the reason of the latest revocation for a peer name, or null if there is none. */
   revocationReasonOf(peer: PeerName): KeyRevocation['reason'] | null {
-    return this.#latestRevocationOf(peer)?.reason ?? null;
-  }
-
-  #latestRevocationOf(peer: PeerName) {
-    if (this.#revokedNames === null) {
-      this.#revokedNames = new Map();
-      // An expiry is remembered for a while after its revocation has been discarded.
-      for (const name of this.#store.expiredKeys.values())
-        this.#revokedNames.set(name, { reason: 'expired' });
-      for (const entry of this.revocations()) this.#revokedNames.set(entry.name, entry);
-    }
-    return this.#revokedNames.get(peer);
+    return this.#latestRevocations.value.get(peer)?.reason ?? null;
   }
 
   /**
@@ -386,10 +387,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns every key that has a certificate and no revocation, including this host's key. */
   list(): readonly MemberSummary[] {
-    this.#cachedMemberSummaries ??= [...this.#store.certificates.keys()].flatMap((name) =>
-      this.#store.unrevokedKeysOf(name).map((key, rank) => this.#summarise(key, rank)),
-    );
-    return this.#cachedMemberSummaries;
+    return this.#summaries.value;
   }
 
   /** Returns the revocations that the current CA key has signed. A name's latest one comes last. */
@@ -418,9 +416,10 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
 
   /** Returns the rules or the route approvals, including those removed since the last rotation. */
   policies(type: PolicyEntry['type']): PolicySummary[] {
-    return [...this.#store.policies]
-      .filter(([, entry]) => entry.type === type)
-      .map(([key, entry]) => ({ ...entry, firstSeenMs: this.#firstSeenMsById.get(key) ?? 0 }));
+    return [...this.#store.policiesOf(type)].map(([key, entry]) => ({
+      ...entry,
+      firstSeenMs: this.#firstSeenMsById.get(key) ?? 0,
+    }));
   }
 
   /** Returns the entries that a rotation can keep, including the grant `*` of each other admin. */
@@ -446,7 +445,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       password: ca && { text: ca.text.toHex(), caSeed: ca.caSeed.toHex() },
       configuredCaKey: this.#configuredCaKey,
       keyId: this.#keyId,
-      tokenEpoch: this.#tokenEpoch,
+      tokenEpoch: this.tokenEpoch,
       records: [...this.#store.records.values()].map(({ bytes }) => bytes.toHex()),
       denylist: [...this.#store.denylist],
       expiredKeys: Object.fromEntries(this.#store.expiredKeys),
@@ -483,7 +482,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     const ca = deriveCaCredentials(password);
     if (!equalBytes(password.psk, this.psk)) return false;
     if (ca.caKey !== this.caKey && !this.#pinCaKey(ca.caKey)) return false;
-    this.#ca = ca;
+    this.#credentials.value = ca;
     this.#handleChange({ records: [], source: 'local', caKeyChange: null });
     this.#certifySelf();
     return true;
@@ -513,7 +512,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       );
     }
     // An admin host keeps its password if it joins again with a worker token from the same CA.
-    this.#ca = ca ?? this.#ca;
+    this.#credentials.value = ca ?? this.#ca;
     this.receive([certificate], 'local');
     if (ca !== null && former !== null && former.caKey !== ca.caKey) {
       this.#sign([signCaKeyLink(former.signingKey, ca.caKey)]);
@@ -827,7 +826,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
       if (!members.isAdmin) members.#pinCaKey(next.caKey);
       members.receive([snapshot], 'local');
       assert(members.caKey === next.caKey, 'the new password is a former one');
-      members.#ca = next;
+      members.#credentials.value = next;
       members.#handleChange({ records: [], source: 'local', caKeyChange: null });
       members.#certifySelf();
     };
@@ -977,6 +976,11 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     return this.isAdmin && !this.#store.isFull;
   }
 
+  /** The credentials of the current CA key, or null on a worker. */
+  get #ca(): CaCredentials | null {
+    return this.#credentials.value;
+  }
+
   get #ownCertificate(): CertifiedHostKey | null {
     return this.#store.findCertificate(this.name, this.hostKey.publicKey);
   }
@@ -1026,7 +1030,7 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
     { name, keyId }: Pick<CertifiedHostKey, 'name' | 'keyId'>,
     reason: KeyRevocation['reason'],
   ): KeyRevocation {
-    const latest = this.#latestRevocationOf(name);
+    const latest = this.#latestRevocations.value.get(name);
     const sequence = latest && Math.min((latest.sequence ?? 0) + 1, MAX_REVOCATION_SEQUENCE);
     return { type: 'revocation', name, keyId, reason, author: this.name, sequence };
   }
@@ -1065,13 +1069,9 @@ export class NetworkMembership implements HandshakeCredentials, MemberKeyring {
   }
 
   #handleChange(change: MembershipChange): void {
-    this.#cachedMemberSummaries = null;
-    this.#revokedNames = null;
-    this.#hostNames = null;
-    this.#grants = null;
     if (change.caKeyChange !== null) {
-      this.#ca = null;
-      this.#tokenEpoch = this.#newTokenEpoch();
+      this.#credentials.value = null;
+      this.#tokenEpoch.value = this.#newTokenEpoch();
     }
     const entries = change.records.flatMap((record) => record.entries);
     this.#noteFirstSeen(entries, change.caKeyChange === 'followed');

@@ -7,6 +7,7 @@
 
 import { LRUCache } from 'lru-cache';
 import { DecodeError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import type {
@@ -49,7 +50,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
     partCount: () => this.#digests.size,
     stateOf: (keys) => toUpdate(this.#records().filter(({ id }) => keys.has(partKeyOf(id)))),
     onDigestsMatch: () => {
-      this.#isSynced = true;
+      this.#isSynced.value = true;
     },
   };
   /** The gossip sender, which the mesh sets when it registers this channel. */
@@ -63,7 +64,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
    * gossip are not included, because the gossip layer relays them.
    */
   #unsentRecords: TrustRecord[] = [];
-  #isSynced = false;
+  readonly #isSynced = new OwnedFact(false);
   #hasChanged = false;
   #hasNewCertificate = false;
   #repairAtMs: number | null = null;
@@ -75,7 +76,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
     members.subscribe(({ records, source, caKeyChange }) => {
       if (caKeyChange !== null) {
         this.#digests.clear();
-        this.#isSynced = false;
+        this.#isSynced.value = false;
         this.#unsentRecords = [];
       }
       // A void record makes the store discard other records.
@@ -98,7 +99,7 @@ export class TrustRecordChannel implements PartialGossipChannel {
    * It is false at startup, and is reset when the CA key changes.
    */
   get isSynced(): boolean {
-    return this.#isSynced;
+    return this.#isSynced.value;
   }
 
   /**

@@ -11,8 +11,13 @@
  * The records form a set that only grows, except that a record is discarded once void ranges have
  * taken its place. The void serials only grow too, so hosts with the same CA key converge
  * regardless of the order in which records arrive.
+ *
+ * Everything that the store shows is a fact (lib/core/facts.ts), in these parts: the CA key, the
+ * hosts' certificates and revocations, each type of policy, and the records as a whole.
  */
+
 import { decodeHex, equalBytes } from '../../lib/core/bytes.ts';
+import { announce, announceAll, dependOn } from '../../lib/core/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { SignatureVerifier } from './keyring.ts';
 import { type SerialRange, SerialRanges } from './serial-ranges.ts';
@@ -94,36 +99,16 @@ export interface TrustStoreUpdate {
 }
 
 export class TrustStore {
-  /**
-   * The IDs of all host keys that this host knows to be revoked, including keys that were revoked
-   * before a password rotation. This set is never sent to peers.
-   */
-  readonly denylist: Set<string>;
-  /**
-   * The keys that are on the denylist only because they expired, oldest first, with their peer
-   * names. BOUNDED by MAX_EXPIRED_KEYS, plus the keys that the records still mention.
-   */
-  readonly expiredKeys: Map<string, PeerName>;
-  /** The CA keys that password rotations have replaced. This set is never sent to peers. */
-  readonly retiredCaKeys: Set<string>;
-  /** The records signed with the current CA key, in order of arrival and keyed by record ID. */
-  readonly records = new Map<string, TrustRecord>();
-  /** The host keys certified for each peer name, including revoked keys, sorted in byte order. */
-  readonly certificates = new Map<PeerName, CertifiedHostKey[]>();
-  /** The revocations in order of arrival, indexed by the ID of the revoked host key. */
-  readonly revocations = new Map<string, StoredKeyRevocation>();
-  /** The IDs of the join tokens that have been revoked under the current CA key. */
-  readonly revokedTokens = new Set<string>();
-  /**
-   * The latest entry for each access rule and route approval, including those that have been
-   * removed. The keys are the strings returned by `formatPolicyKey`.
-   */
-  readonly policies = new Map<string, PolicyEntry>();
-  /**
-   * The records that a host needs in order to catch up after missing a password rotation: the
-   * snapshots, and any other records that contain a signed CA key change.
-   */
-  readonly rotationRecords: TrustRecord[] = [];
+  readonly #denylist: Set<string>;
+  readonly #expiredKeys: Map<string, PeerName>;
+  readonly #retiredCaKeys: Set<string>;
+  readonly #records = new Map<string, TrustRecord>();
+  readonly #certificates = new Map<PeerName, CertifiedHostKey[]>();
+  readonly #revocations = new Map<string, StoredKeyRevocation>();
+  readonly #revokedTokens = new Set<string>();
+  readonly #policies = new Map<string, PolicyEntry>();
+  readonly #rotationRecords: TrustRecord[] = [];
+  readonly #policiesByType = new Map<PolicyEntry['type'], Map<string, PolicyEntry>>();
   /**
    * The certificates, indexed by peer name and key ID. If several certificates have the same name
    * and ID, one that grants the admin role is preferred.
@@ -143,18 +128,91 @@ export class TrustStore {
     this.#isSigned = isSigned;
     this.#caKey = content.caKey;
     this.#caKeyBytes = decodeHex(content.caKey);
-    this.denylist = new Set(content.denylist);
-    this.retiredCaKeys = new Set(content.retiredCaKeys);
+    this.#denylist = new Set(content.denylist);
+    this.#retiredCaKeys = new Set(content.retiredCaKeys);
     const expiredKeys = Object.entries(content.expiredKeys ?? {}) as [string, PeerName][];
-    this.expiredKeys = new Map(expiredKeys);
+    this.#expiredKeys = new Map(expiredKeys);
     this.#deniedSerials = new SerialRanges(content.deniedSerials);
     this.#localKeyId = content.localKeyId;
     for (const record of content.records ?? []) this.#add(record);
     if (this.#voidRecords.size > 0) this.#compact();
   }
 
+  /**
+   * The IDs of all host keys that this host knows to be revoked, including keys that were revoked
+   * before a password rotation. This set is never sent to peers.
+   */
+  get denylist(): ReadonlySet<string> {
+    dependOn(this, 'hosts');
+    return this.#denylist;
+  }
+
+  /**
+   * The keys that are on the denylist only because they expired, oldest first, with their peer
+   * names. BOUNDED by MAX_EXPIRED_KEYS, plus the keys that the records still mention.
+   */
+  get expiredKeys(): ReadonlyMap<string, PeerName> {
+    dependOn(this, 'hosts');
+    return this.#expiredKeys;
+  }
+
+  /** The CA keys that password rotations have replaced. This set is never sent to peers. */
+  get retiredCaKeys(): ReadonlySet<string> {
+    dependOn(this, 'ca');
+    return this.#retiredCaKeys;
+  }
+
+  /** The records signed with the current CA key, in order of arrival and keyed by record ID. */
+  get records(): ReadonlyMap<string, TrustRecord> {
+    dependOn(this, 'records');
+    return this.#records;
+  }
+
+  /** The host keys certified for each peer name, including revoked keys, sorted in byte order. */
+  get certificates(): ReadonlyMap<PeerName, readonly CertifiedHostKey[]> {
+    dependOn(this, 'hosts');
+    return this.#certificates;
+  }
+
+  /** The revocations in order of arrival, indexed by the ID of the revoked host key. */
+  get revocations(): ReadonlyMap<string, StoredKeyRevocation> {
+    dependOn(this, 'hosts');
+    return this.#revocations;
+  }
+
+  /** The IDs of the join tokens that have been revoked under the current CA key. */
+  get revokedTokens(): ReadonlySet<string> {
+    dependOn(this, 'hosts');
+    return this.#revokedTokens;
+  }
+
+  /**
+   * The latest entry for each access rule and route approval, including those that have been
+   * removed. The keys are the strings returned by `formatPolicyKey`.
+   */
+  get policies(): ReadonlyMap<string, PolicyEntry> {
+    dependOn(this, 'records');
+    return this.#policies;
+  }
+
+  /**
+   * The records that a host needs in order to catch up after missing a password rotation: the
+   * snapshots, and any other records that contain a signed CA key change.
+   */
+  get rotationRecords(): readonly TrustRecord[] {
+    dependOn(this, 'ca');
+    return this.#rotationRecords;
+  }
+
+  /** Returns the part of `policies` that has one type. */
+  policiesOf(type: PolicyEntry['type']): ReadonlyMap<string, PolicyEntry> {
+    dependOn(this, type);
+    return this.#policiesByType.get(type) ?? new Map();
+  }
+
   /** The serials that the current CA key has declared void. */
   get voidSerials(): SerialRanges {
+    dependOn(this, 'records');
     return this.#voidSerials;
   }
 
@@ -163,28 +221,32 @@ export class TrustStore {
    * denylist, and are never sent to peers either.
    */
   get deniedSerials(): SerialRanges {
+    dependOn(this, 'records');
     return this.#deniedSerials;
   }
 
   /** The records that prove `voidSerials`. */
   get voidRecords(): TrustRecord[] {
+    dependOn(this, 'records');
     return [...this.#voidRecords.keys()];
   }
 
   /** The public CA key that this host trusts, in hex. */
   get caKey(): string {
+    dependOn(this, 'ca');
     return this.#caKey;
   }
 
   /** The total size of the stored records. */
   get totalBytes(): number {
+    dependOn(this, 'records');
     return this.#totalBytes;
   }
 
   /** Whether the store is full. If so, it accepts no more records until the password is rotated. */
   get isFull(): boolean {
     const { records, bytes } = TRUST_STORE_LIMITS;
-    return this.records.size >= records || this.#totalBytes >= bytes;
+    return this.#records.size >= records || this.totalBytes >= bytes;
   }
 
   /**
@@ -197,7 +259,7 @@ export class TrustStore {
     const added: TrustRecord[] = [];
     let isForged = false;
     for (const record of records) {
-      if (record.caKey !== this.#caKey || this.records.has(record.id)) continue;
+      if (record.caKey !== this.#caKey || this.#records.has(record.id)) continue;
       if (this.#isObsolete(record)) continue;
       isForged = !this.isAuthentic(record);
       if (isForged) break;
@@ -206,7 +268,7 @@ export class TrustStore {
       this.#dropVoidRecordsCoveredBy(record);
     }
     if (added.some(isVoidRecord)) this.#compact();
-    return { added: added.filter(({ id }) => this.records.has(id)), isForged };
+    return { added: added.filter(({ id }) => this.#records.has(id)), isForged };
   }
 
   /** Returns whether an entry is the certificate or the expiry of a void serial. */
@@ -217,9 +279,10 @@ export class TrustStore {
 
   /** Returns whether the current CA key signed the record. The record is not stored. */
   isAuthentic(record: TrustRecord): boolean {
-    if (record.caKey !== this.#caKey) return false;
+    if (record.caKey !== this.caKey) return false;
     return (
-      this.records.has(record.id) || isTrustRecordSignedBy(this.#caKeyBytes, record, this.#isSigned)
+      this.#records.has(record.id) ||
+      isTrustRecordSignedBy(this.#caKeyBytes, record, this.#isSigned)
     );
   }
 
@@ -230,13 +293,14 @@ export class TrustStore {
    */
   pinCaKey(caKey: string): boolean {
     if (caKey !== this.#caKey) {
-      if (this.retiredCaKeys.has(caKey)) return false;
+      if (this.#retiredCaKeys.has(caKey)) return false;
       this.#switchTo(caKey);
     }
-    this.denylist.clear();
-    this.expiredKeys.clear();
+    this.#denylist.clear();
+    this.#expiredKeys.clear();
     this.#deniedSerials = this.#voidSerials;
-    for (const revocation of this.revocations.values()) this.#deny(revocation);
+    for (const revocation of this.#revocations.values()) this.#deny(revocation);
+    announceAll(this);
     return true;
   }
 
@@ -270,6 +334,7 @@ export class TrustStore {
 
   /** Returns the certificate of a revoked key, or null if the store has no such certificate. */
   findRevokedCertificate({ name, keyId }: KeyRevocation): CertifiedHostKey | null {
+    dependOn(this, 'hosts');
     return this.#certificatesByKeyId.get(`${name} ${keyId}`) ?? null;
   }
 
@@ -291,7 +356,7 @@ export class TrustStore {
   #followRotation(records: readonly TrustRecord[]): 'followed' | 'ignored' | 'forged' {
     const snapshot = records.find(
       ({ isSnapshot, caKey }) =>
-        isSnapshot && caKey !== this.#caKey && !this.retiredCaKeys.has(caKey),
+        isSnapshot && caKey !== this.#caKey && !this.#retiredCaKeys.has(caKey),
     );
     if (snapshot === undefined) return 'ignored';
     const { caKey } = snapshot;
@@ -301,7 +366,7 @@ export class TrustStore {
     if (chain === 'forged' || !isTrustRecordSignedBy(decodeHex(caKey), snapshot, this.#isSigned)) {
       return 'forged';
     }
-    remember(this.retiredCaKeys, this.#caKey);
+    remember(this.#retiredCaKeys, this.#caKey);
     this.#switchTo(caKey);
     return 'followed';
   }
@@ -341,13 +406,15 @@ export class TrustStore {
   #clearRecords(): void {
     this.#totalBytes = 0;
     this.#voidRecords.clear();
-    this.records.clear();
-    this.certificates.clear();
+    this.#records.clear();
+    this.#certificates.clear();
     this.#certificatesByKeyId.clear();
-    this.revocations.clear();
-    this.revokedTokens.clear();
-    this.policies.clear();
-    this.rotationRecords.length = 0;
+    this.#revocations.clear();
+    this.#revokedTokens.clear();
+    this.#policies.clear();
+    this.#policiesByType.clear();
+    this.#rotationRecords.length = 0;
+    announceAll(this);
   }
 
   /** Stores an authentic record. Returns false if the store is full. */
@@ -356,33 +423,37 @@ export class TrustStore {
     // Revocations take effect even if the store is full.
     for (const entry of entries) if (entry.type === 'revocation') this.#deny(entry);
     if (this.isFull) return false;
-    this.records.set(record.id, record);
+    this.#records.set(record.id, record);
     this.#totalBytes += record.bytes.length;
+    announce(this, 'records');
     if (isVoidRecord(record)) this.#voidRecords.set(record, readVoidSerials(record));
     for (const entry of entries) {
       if (entry.type === 'certificate') this.#addCertificate(entry, record);
       else if (entry.type === 'revocation') this.#addRevocation({ ...entry, record });
-      else if (entry.type === 'revokedToken') this.revokedTokens.add(entry.tokenId);
+      else if (entry.type === 'revokedToken') this.#revokedTokens.add(entry.tokenId);
       else if ('text' in entry) this.#addPolicy(entry);
     }
+    if (entries.some((entry) => !('text' in entry))) announce(this, 'hosts');
     const links = listCaKeyLinks([record]);
-    if (record.isSnapshot) this.rotationRecords.unshift(record);
-    else if (links.length > 0) this.rotationRecords.push(record);
+    if (record.isSnapshot) this.#rotationRecords.unshift(record);
+    else if (links.length > 0) this.#rotationRecords.push(record);
+    if (record.isSnapshot || links.length > 0) announce(this, 'ca');
     for (const link of links.slice(0, MAX_CA_KEY_LINKS + 1)) {
       // Verify the signature before marking the previous CA key as retired. Otherwise, a malicious
       // CA could mark the legitimate CA key as retired, and this host could never rejoin its
       // network.
-      if (this.retiredCaKeys.has(link.from) || !isCaKeyLinkValid(link, this.#isSigned)) continue;
-      remember(this.retiredCaKeys, link.from);
+      if (this.#retiredCaKeys.has(link.from) || !isCaKeyLinkValid(link, this.#isSigned)) continue;
+      remember(this.#retiredCaKeys, link.from);
     }
     return true;
   }
 
   #deny({ keyId, name, reason }: Pick<KeyRevocation, 'keyId' | 'name' | 'reason'>): void {
-    if (reason !== 'expired') this.expiredKeys.delete(keyId);
-    else if (!this.denylist.has(keyId)) this.expiredKeys.set(keyId, name);
-    const evicted = remember(this.denylist, keyId);
-    if (evicted !== null) this.expiredKeys.delete(evicted);
+    if (reason !== 'expired') this.#expiredKeys.delete(keyId);
+    else if (!this.#denylist.has(keyId)) this.#expiredKeys.set(keyId, name);
+    const evicted = remember(this.#denylist, keyId);
+    if (evicted !== null) this.#expiredKeys.delete(evicted);
+    announce(this, 'hosts');
   }
 
   /** Returns whether the stored void ranges have taken the place of everything in a record. */
@@ -409,7 +480,7 @@ export class TrustStore {
     for (const [other, otherSerials] of this.#voidRecords) {
       if (other === record || !serials.covers(otherSerials)) continue;
       this.#voidRecords.delete(other);
-      this.records.delete(other.id);
+      this.#records.delete(other.id);
     }
   }
 
@@ -419,8 +490,8 @@ export class TrustStore {
     this.#voidSerials = new SerialRanges(ranges);
     const denied = new SerialRanges([...this.#deniedSerials.ranges, ...ranges]);
     this.#deniedSerials = denied.ranges.length > MAX_REMEMBERED_KEYS ? this.#voidSerials : denied;
-    const formerKeys = [...this.certificates.values()].flat();
-    const kept = [...this.records.values()].filter((record) => !this.#isObsolete(record));
+    const formerKeys = [...this.#certificates.values()].flat();
+    const kept = [...this.#records.values()].filter((record) => !this.#isObsolete(record));
     this.#clearRecords();
     for (const record of kept) this.#add(record);
     // A host that was offline may never see the revocations of the certificates that it has lost.
@@ -429,12 +500,12 @@ export class TrustStore {
         this.#deny({ ...key, reason: 'expired' });
       }
     }
-    for (const [keyId, name] of [...this.expiredKeys].slice(0, -MAX_EXPIRED_KEYS)) {
+    for (const [keyId, name] of [...this.#expiredKeys].slice(0, -MAX_EXPIRED_KEYS)) {
       const isMentioned =
-        this.revocations.has(keyId) || this.#certificatesByKeyId.has(`${name} ${keyId}`);
+        this.#revocations.has(keyId) || this.#certificatesByKeyId.has(`${name} ${keyId}`);
       if (isMentioned || keyId === this.#localKeyId) continue;
-      this.expiredKeys.delete(keyId);
-      this.denylist.delete(keyId);
+      this.#expiredKeys.delete(keyId);
+      this.#denylist.delete(keyId);
     }
   }
 
@@ -457,33 +528,36 @@ export class TrustStore {
     // An admin that missed the expiry has copied the certificate into its snapshot.
     if (this.#deniedSerials.has(entry.ephemeral?.serial))
       this.#deny({ ...merged, reason: 'expired' });
-    const keys = this.certificates.get(entry.name) ?? [];
+    const keys = this.#certificates.get(entry.name) ?? [];
     keys.splice(findSortedPosition(keys, entry.publicKey), known === null ? 0 : 1, merged);
-    this.certificates.set(entry.name, keys);
+    this.#certificates.set(entry.name, keys);
     const id = `${merged.name} ${merged.keyId}`;
     if (this.#certificatesByKeyId.get(id)?.isAdmin !== true)
       this.#certificatesByKeyId.set(id, merged);
   }
 
   #addRevocation(entry: StoredKeyRevocation): void {
-    const known = this.revocations.get(entry.keyId);
+    const known = this.#revocations.get(entry.keyId);
     const wins =
       known === undefined ||
       severityOf(entry) > severityOf(known) ||
       (severityOf(entry) === severityOf(known) && entry.record.id < known.record.id);
-    if (wins) this.revocations.set(entry.keyId, entry);
+    if (wins) this.#revocations.set(entry.keyId, entry);
   }
 
   #addPolicy(entry: PolicyEntry): void {
     const key = formatPolicyKey(entry);
-    const known = this.policies.get(key);
+    const known = this.#policies.get(key);
     const wins =
       known === undefined ||
       (entry.version - known.version ||
         Number(known.isActive) - Number(entry.isActive) ||
         Number(entry.hasUnknownFields ?? false) - Number(known.hasUnknownFields ?? false) ||
         known.author - entry.author) > 0;
-    if (wins) this.policies.set(key, entry);
+    if (!wins) return;
+    this.#policies.set(key, entry);
+    this.#policiesByType.getOrInsertComputed(entry.type, () => new Map()).set(key, entry);
+    announce(this, entry.type);
   }
 }
 

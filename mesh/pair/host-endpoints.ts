@@ -3,8 +3,10 @@
  * record, and `selectEndpoints` decides which entries another host may try. An entry is only a
  * hint, like an ICE candidate (RFC 8445): the handshake proves which host is there.
  */
+
 import { isDeepStrictEqual } from 'node:util';
 import { ByteReader } from '../../lib/core/bytes.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import {
   cidrContains,
   type Endpoint,
@@ -94,8 +96,7 @@ interface HostEndpointsDeps {
 }
 
 export class HostEndpoints {
-  /** This host's list. Without NAT, an address is in it twice: as observed and as local. */
-  own: Endpoints = [];
+  #own: Endpoints = [];
   readonly #options: Options;
   readonly #deps: HostEndpointsDeps;
   /** The peers' lists. An emptied entry stays while its peer is present, to keep its rate limit. */
@@ -124,8 +125,15 @@ export class HostEndpoints {
     });
   }
 
+  /** This host's list. Without NAT, an address is in it twice: as observed and as local. */
+  get own(): Endpoints {
+    dependOn(this);
+    return this.#own;
+  }
+
   /** Returns a peer's list, which is empty for a legacy peer and until the record has arrived. */
   of(peer: PeerName): Endpoints {
+    dependOn(this, peer);
     return this.#lists.get(peer)?.endpoints ?? [];
   }
 
@@ -206,7 +214,8 @@ export class HostEndpoints {
         .sort((a, b) => (formatEndpoint(a) < formatEndpoint(b) ? -1 : 1)),
     );
     if (isDeepStrictEqual(own, this.own)) return;
-    this.own = own;
+    this.#own = own;
+    announce(this);
     this.#privatelyLinkedPeers = null;
     this.#selections = new WeakMap();
     records.publish(HOST_RECORD_TYPE.endpoints, 0, encodeNatCandidates(own));
@@ -241,8 +250,10 @@ export class HostEndpoints {
     const changes = this.#lists.get(peer)?.changes ?? new TokenBucket(CHANGE_RATE, nowMs);
     this.#deferredLists.delete(peer);
     if (isDeepStrictEqual(endpoints, this.of(peer))) return;
-    if (changes.tryTake(nowMs)) this.#lists.set(peer, { endpoints, changes });
-    else this.#deferredLists.set(peer, endpoints);
+    if (changes.tryTake(nowMs)) {
+      this.#lists.set(peer, { endpoints, changes });
+      announce(this, peer);
+    } else this.#deferredLists.set(peer, endpoints);
     this.#deps.onChange(peer);
   }
 }

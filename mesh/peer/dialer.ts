@@ -18,7 +18,9 @@
  *         suspended (configured peers, or any     <-- ended ----+ (through waiting)
  *         target at the connection limit), or dropped
  */
+
 import { LRUCache } from 'lru-cache';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import {
   type Endpoint,
   formatEndpoint,
@@ -252,6 +254,7 @@ export class Dialer {
   readonly #actions: DialAction[] = [];
   /** The peers that an outage may have cut off, and the time until which OUTAGE_REDIAL applies. */
   readonly #outageUntilMs = new LRUCache<PeerName, number>({ max: OUTAGE_REDIAL.maxPeers });
+  readonly #remoteTargetCount = new OwnedFact(0);
   #wakeAtMs: number | null = null;
   /**
    * The addresses that should be dialled, according to the last topology scan. Each value is the
@@ -641,6 +644,10 @@ export class Dialer {
 
   /** Returns the number of configured peers, excluding any that turned out to be this host. */
   remoteTargetCount(): number {
+    return this.#remoteTargetCount.value;
+  }
+
+  #countRemoteTargets(): number {
     const isSelf = (key: string): boolean =>
       this.#targets.get(key)?.lastError?.code === CLOSE_CODE_CONNECTED_TO_SELF;
     return [...this.#configuredPeers.targets().keys()].filter((key) => !isSelf(key)).length;
@@ -716,6 +723,7 @@ export class Dialer {
       } else this.#wakeAtMs = Math.min(this.#wakeAtMs ?? Infinity, target.nextAttemptAtMs);
     }
     if (isRateLimited) this.#wakeAtMs = nowMs + DIAL_RATE.refillMs;
+    this.#remoteTargetCount.value = this.#countRemoteTargets();
   }
 
   /**

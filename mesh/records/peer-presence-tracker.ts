@@ -16,7 +16,9 @@
  *                  ‖ version of that host's state record 6
  *   roll call      for each host: peer name 6
  */
+
 import { ByteReader, ByteWriter, equalBytes } from '../../lib/core/bytes.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { HOST_RECORD_TYPE, type RecordPubSub } from './signed-record.ts';
 
@@ -91,6 +93,8 @@ export class PeerPresenceTracker {
    * The map has at most one entry per host in the record store.
    */
   readonly #dismissed = new Map<PeerName, ReadonlyMap<PeerName, PeerDismissal>>();
+  /** The time of the last call to `announceLateHosts`. */
+  #lateCheckMs = 0;
   #localState: AnnouncedHostState = 'here';
   /** The content of this host's latest roll call. */
   #rollCall: Uint8Array = new Uint8Array(0);
@@ -99,6 +103,8 @@ export class PeerPresenceTracker {
     const { records, nowMs, onChange } = deps;
     this.#deps = deps;
     const keep = <T>(map: Map<PeerName, T>, origin: PeerName, record: T | undefined): void => {
+      // A host's state concerns only that host, but its dismissals may concern any.
+      if (map.get(origin) !== record) announce(this, map === this.#dismissed ? this : origin);
       if (record === undefined) map.delete(origin);
       else map.set(origin, record);
       onChange();
@@ -135,16 +141,29 @@ export class PeerPresenceTracker {
   }
 
   presenceOf(host: PeerName): PeerPresence {
+    dependOn(this, host);
     const { uid, state, receivedAtMs } = this.#announcedStates.get(host) ?? UNKNOWN;
     const present = this.#deps.uidOf(host);
     // A stopped router stays in the topology for a few seconds, so check its announced state too.
     if (present !== 0n && (state === 'here' || uid !== present)) return 'here';
     if (this.#deps.isRevoked(host)) return 'removed';
+    dependOn(this);
     for (const what of ['removed', 'left'] as const) {
       if (state === what || this.#isDismissed(host, what)) return what;
     }
     const isLate = this.#deps.nowMs() - receivedAtMs >= GRACE_MS;
     return state === 'stopped' && !isLate ? 'stopped' : 'missing';
+  }
+
+  /** Announces the stopped hosts whose GRACE_MS have ended since the last call. */
+  announceLateHosts(): void {
+    const nowMs = this.#deps.nowMs();
+    for (const [host, { state, receivedAtMs }] of this.#announcedStates) {
+      const lateAtMs = receivedAtMs + GRACE_MS;
+      if (state === 'stopped' && lateAtMs > this.#lateCheckMs && lateAtMs <= nowMs)
+        announce(this, host);
+    }
+    this.#lateCheckMs = nowMs;
   }
 
   /** Returns the time since the host's last state announcement was received. */
@@ -156,6 +175,7 @@ export class PeerPresenceTracker {
   /** Returns true if the host has announced that it left, or the local operator has removed it. */
   hasLeftPermanently(host: PeerName): boolean {
     const { localPeer } = this.#deps;
+    dependOn(this);
     const hasLeft = this.#announcedStates.get(host)?.state === 'left';
     return (
       this.presenceOf(host) !== 'here' &&
@@ -165,7 +185,7 @@ export class PeerPresenceTracker {
 
   /** Returns whether the host itself has announced that it left, and has not returned. */
   hasAnnouncedDeparture(host: PeerName): boolean {
-    return this.#announcedStates.get(host)?.state === 'left' && this.presenceOf(host) !== 'here';
+    return this.presenceOf(host) !== 'here' && this.#announcedStates.get(host)?.state === 'left';
   }
 
   /** Publishes the state of the local host. */
@@ -202,6 +222,7 @@ export class PeerPresenceTracker {
   #publishDismissals(list: readonly (readonly [PeerName, PeerDismissal])[]): void {
     const latest = list.slice(-MAX_DISMISSED);
     this.#dismissed.set(this.#deps.localPeer, new Map(latest));
+    announce(this);
     const writer = new ByteWriter();
     for (const [host, { kind, version }] of latest) {
       writer.u48be(host).u8(DISMISSALS.indexOf(kind)).u48be(version);

@@ -8,11 +8,13 @@
  *
  * After a restart, peers send back our old records, and we republish them with a higher version.
  */
+
 import { strict as assert } from 'node:assert';
 import { LRUCache } from 'lru-cache';
 import { equalBytes } from '../../lib/core/bytes.ts';
 import { ALL_ZERO_HOST_KEY, isSignedBy } from '../../lib/core/crypto/host-key.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import { MAX_PEERS } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
@@ -240,6 +242,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     const { keys, localPeer } = this.#deps;
     if (host === localPeer) return true;
     if (keys !== null) return keys.keyOf(host) !== null;
+    dependOn(this, host);
     // Saved records prove nothing, because their host may have gone back to Weave Net 2 since.
     return this.#origins.get(host)?.slots.has(slotKey(HOST_RECORD_TYPE.host, 0)) === true;
   }
@@ -460,6 +463,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     slot.record = record;
     slot.digest = digest;
     this.#decode(slot);
+    if (before === 0 && record.recordType === HOST_RECORD_TYPE.host) announce(this, record.origin);
     origin.slots.set(at, slot);
     this.revision += 1;
     origin.bytes += sizeOfRecord(record) - before;
@@ -587,6 +591,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
       this.#unrelayedSlots.delete(slot);
       this.#unreadableSlots.delete(slot);
       origin.slots.delete(slotKey(record.recordType, record.number));
+      if (record.recordType === HOST_RECORD_TYPE.host) announce(this, name);
       this.#toggleDigest(name, digest);
       origin.bytes -= sizeOfRecord(record);
       this.#totalBytes -= sizeOfRecord(record);

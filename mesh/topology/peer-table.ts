@@ -4,9 +4,13 @@
  * so the tables converge regardless of update order. Any member can forge another peer's entry. The
  * real owner then overrides the forgery by publishing a higher version (see
  * entry-version-limits.ts). Source: spec/weave-net-2/wire-protocol.md 3.10, 4.2, 4.3, 6.
+ *
+ * The set of peers, their nicknames and their UIDs are facts (lib/core/facts.ts). Links are not.
  */
+
 import { hashNumbers } from '../../lib/core/crypto/digest.ts';
 import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import { MAX_PEERS } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
@@ -120,7 +124,6 @@ interface MutableEntry extends PeerEntry {
 }
 
 export class PeerTable {
-  readonly self: PeerEntry;
   readonly shortIds = new ShortIdRegistry();
   readonly #self: MutableEntry;
   readonly #random: Random;
@@ -179,14 +182,25 @@ export class PeerTable {
     this.#versionLimits = deps.versionLimits;
     const nickname = toSafeNickname(options.localPeer.nickname);
     this.#self = { ...emptyEntry(options.localPeer.name), ...options.localPeer, nickname };
-    this.self = this.#self;
     this.#staleDigests.add(this.#self);
     this.#peers.set(this.#self.name, this.#self);
     this.shortIds.add(this.#self.name, this.#self.shortId);
   }
 
+  get self(): PeerEntry {
+    dependOn(this, this.#self.name);
+    return this.#self;
+  }
+
   get peers(): ReadonlyMap<PeerName, PeerEntry> {
+    dependOn(this);
     return this.#peers;
+  }
+
+  /** Like `peers.get`, but depends on no other peer. */
+  find(name: PeerName): PeerEntry | undefined {
+    dependOn(this, name);
+    return this.#peers.get(name);
   }
 
   /**
@@ -223,8 +237,7 @@ export class PeerTable {
     const entry = known ?? this.#addPlaceholder(name);
     this.#mayHaveGarbage = true;
     this.#noteChange(entry);
-    entry.nickname = this.#displayName(entry.name, toSafeNickname(nickname));
-    entry.uid = uid;
+    this.#setIdentity(entry, this.#displayName(name, toSafeNickname(nickname)), uid);
     this.#setShortId(entry, shortId);
     this.#claimShortId();
     return hasRestarted;
@@ -444,6 +457,7 @@ export class PeerTable {
         this.#unlinkedEntries.set(entry.name, { ...entry });
       }
       this.#peers.delete(entry.name);
+      this.#announce(entry.name);
       this.#digests.delete(entry.name);
       this.#staleDigests.delete(entry);
       this.#linkCount -= entry.connections.size;
@@ -594,15 +608,16 @@ export class PeerTable {
       if (peer.version < self.version || (isLast && peer.uid < self.uid)) return 'stale';
     }
     self.version = peer.version;
-    if (peer.version === MAX_VERSION && peer.uid > self.uid) self.uid = peer.uid;
-    advance(self);
+    if (peer.version === MAX_VERSION && peer.uid > self.uid)
+      this.#setIdentity(self, self.nickname, peer.uid);
+    this.#advance();
     this.#noteChange(self);
     return isForged ? 'forged' : 'conflicting';
   }
 
   /** Picks a new UID, so that two clones of a running VM become distinct routers. */
   renewUid(): void {
-    this.#self.uid = this.#random.uint64() || 1n;
+    this.#setIdentity(this.#self, this.#self.nickname, this.#random.uint64() || 1n);
     this.republishOwnEntry();
   }
 
@@ -610,13 +625,13 @@ export class PeerTable {
   refreshNicknames(): void {
     for (const entry of this.#peers.values()) {
       if (entry === this.#self || isPlaceholder(entry)) continue;
-      entry.nickname = this.#displayName(entry.name, entry.nickname);
+      this.#setIdentity(entry, this.#displayName(entry.name, entry.nickname), entry.uid);
     }
   }
 
   /** Changes the local nickname. */
   rename(nickname: string): void {
-    this.#self.nickname = toSafeNickname(nickname);
+    this.#setIdentity(this.#self, toSafeNickname(nickname), this.#self.uid);
     this.republishOwnEntry();
   }
 
@@ -626,7 +641,7 @@ export class PeerTable {
    */
   republishOwnEntry(): void {
     const self = this.#self;
-    advance(self);
+    this.#advance();
     self.history = new TopologyEntryHistory(self.version);
     this.#noteChange(self);
   }
@@ -654,8 +669,7 @@ export class PeerTable {
     else entry.history = new TopologyEntryHistory(peer.version);
     this.#linkCount += peer.connections.size - entry.connections.size;
     entry.version = peer.version;
-    entry.uid = peer.uid;
-    entry.nickname = nickname;
+    this.#setIdentity(entry, nickname, peer.uid);
     entry.connections = peer.connections;
     this.#setShortId(entry, peer.shortId);
     return true;
@@ -682,7 +696,30 @@ export class PeerTable {
   #addPlaceholder(name: PeerName): MutableEntry {
     const entry = emptyEntry(name);
     this.#peers.set(name, entry);
+    this.#announce(name);
     return entry;
+  }
+
+  #setIdentity(entry: MutableEntry, nickname: string, uid: bigint): void {
+    if (entry.nickname === nickname && entry.uid === uid) return;
+    entry.nickname = nickname;
+    entry.uid = uid;
+    this.#announce(entry.name);
+  }
+
+  #announce(name: PeerName): void {
+    announce(this, name);
+    announce(this);
+  }
+
+  /**
+   * Increments the local entry's version. At the maximum version, the UID is incremented instead,
+   * because the higher UID wins a tie. Wrapping to 0 would make all older entries look newer.
+   */
+  #advance(): void {
+    const self = this.#self;
+    if (self.version < MAX_VERSION) self.version += 1n;
+    else if (self.uid < MAX_UID) this.#setIdentity(self, self.nickname, self.uid + 1n);
   }
 
   #setShortId(entry: MutableEntry, shortId: number | null): void {
@@ -716,7 +753,7 @@ export class PeerTable {
 
   /** Increments the local entry's version, and records which links have changed. */
   #raiseVersion(links: readonly PeerName[]): void {
-    advance(this.#self);
+    this.#advance();
     this.#noteChange(this.#self);
     this.#self.history.noteLinks(this.#self.version, links);
   }
@@ -733,15 +770,6 @@ function emptyEntry(name: PeerName): MutableEntry {
     connections: new Map(),
     history,
   };
-}
-
-/**
- * Increments an entry's version. At the maximum version, the UID is incremented instead, because
- * the higher UID wins a tie. Wrapping the version to 0 would make all older entries look newer.
- */
-function advance(entry: MutableEntry): void {
-  if (entry.version < MAX_VERSION) entry.version += 1n;
-  else if (entry.uid < MAX_UID) entry.uid += 1n;
 }
 
 /**

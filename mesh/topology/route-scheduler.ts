@@ -3,7 +3,9 @@
  * (spec/weave-net-2/wire-protocol.md 7). Gossip that must be relayed does not wait, and can trigger
  * an immediate recalculation.
  */
+
 import type { Clock } from '../../lib/core/clock.ts';
+import { announce, dependOn, OwnedFact, untracked } from '../../lib/core/facts.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
 import type { GossipRoutes } from '../gossip/gossip.ts';
@@ -67,8 +69,7 @@ export interface RouteSchedulerDeps {
 export class RouteScheduler {
   /** Returns the cost of a link. Call `updateForwarding` when the costs have changed. */
   linkCostMs = (_a: PeerName, _b: PeerName): number => 0;
-  /** The next hop for frames to each peer, with relays chosen by cost. Callers only read it. */
-  nextHops: ReadonlyMap<PeerName, PeerName> = new Map();
+  readonly #nextHops = new OwnedFact<ReadonlyMap<PeerName, PeerName>>(new Map(), Object.is);
   readonly #localPeer: PeerName;
   readonly #deps: RouteSchedulerDeps;
   readonly #graphBuilder = new LinkGraphBuilder();
@@ -97,6 +98,19 @@ export class RouteScheduler {
   /** The most recently calculated routes. */
   get routes(): Routes {
     return this.#routes;
+  }
+
+  /** The next hop for frames to each peer, with relays chosen by cost. It is a fact. */
+  get nextHops(): ReadonlyMap<PeerName, PeerName> {
+    return this.#nextHops.value;
+  }
+
+  /** Returns whether gossip has a route to another peer. The result is a fact of its own. */
+  canReach(peer: PeerName, nowMs: number): boolean {
+    // The lookup may recalculate the routes, which reads the whole topology.
+    const hop = untracked(() => this.routesForGossip(nowMs).unicastHop(peer));
+    dependOn(this, peer);
+    return hop !== undefined;
   }
 
   get recalculationCount(): number {
@@ -154,7 +168,7 @@ export class RouteScheduler {
     // The routes are stale, and the pending recalculation will call this method again.
     if (this.#dueAtMs !== null) return;
     const { peers, unicast, broadcast } = this.#routes;
-    this.nextHops = this.#routes.selectRelays(this.linkCostMs, this.nextHops);
+    this.#nextHops.value = this.#routes.selectRelays(this.linkCostMs, this.nextHops);
     this.#deps.onRecalculated({ peers, unicast: this.nextHops, broadcast, ownBranches: unicast });
   }
 
@@ -202,6 +216,14 @@ export class RouteScheduler {
     return Math.max(estimateMs, Math.ceil(this.#lastDurationMs * PAUSE_PER_WORK));
   }
 
+  #setRoutes(routes: Routes): void {
+    const [before, after] = [this.#routes.gossipUnicast, routes.gossipUnicast];
+    this.#routes = routes;
+    if (before === after) return;
+    for (const peer of before.keys()) if (!after.has(peer)) announce(this, peer);
+    for (const peer of after.keys()) if (!before.has(peer)) announce(this, peer);
+  }
+
   #recalculate(nowMs: number): void {
     const { topology, clock } = this.#deps;
     const startedMs = clock?.nowMs() ?? 0;
@@ -210,7 +232,7 @@ export class RouteScheduler {
     this.#recalculationCount++;
     const graphs = this.#graphBuilder.read(topology, this.#localPeer);
     // Keep the existing routes if no link has changed.
-    if (graphs !== this.#graphs) this.#routes = new Routes(graphs, this.#localPeer, this.#routes);
+    if (graphs !== this.#graphs) this.#setRoutes(new Routes(graphs, this.#localPeer, this.#routes));
     this.#graphs = graphs;
     this.updateForwarding();
     this.#lastDurationMs = clock ? clock.nowMs() - startedMs : 0;

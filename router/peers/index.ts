@@ -45,7 +45,12 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
   const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
   env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
-  env.scheduler.every(500, 'digest comparison', () => mesh.catchUp.poll(env.clock.nowMs()));
+  env.scheduler.everyWhile(
+    () => mesh.catchUp.isComparing,
+    500,
+    'digest comparison',
+    () => mesh.catchUp.poll(env.clock.nowMs()),
+  );
   const delivery = startDeliveryCheck(context, mesh, dataPlane);
   const checkHosts = async (withDelivery: boolean): Promise<LivenessReply> => {
     const [reply, left] = await Promise.all([

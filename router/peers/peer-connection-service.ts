@@ -9,6 +9,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostContext } from '../../host/context.ts';
 import { isWorkloadInterface } from '../../host/index.ts';
 import { WeaveError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { cidrContains, parseEndpointIp } from '../../lib/core/ip.ts';
 import { formatPeerName, parsePeerName } from '../../lib/core/peer-name.ts';
 import { parseTargetPort } from '../../lib/core/peer-target-address.ts';
@@ -79,9 +81,8 @@ export class PeerConnectionService {
   readonly #isNewMember: boolean;
   /** Whether the saved state shows that the network has no other host. Lost state shows nothing. */
   readonly #isOnlyHost: boolean;
-  #isConnecting = false;
-  #hasWaited = false;
-  #waitEndMs = Infinity;
+  readonly #isConnecting = new OwnedFact(false);
+  readonly #hasWaited = new OwnedFact(false);
 
   constructor(context: PeersContext) {
     this.#context = context;
@@ -112,7 +113,7 @@ export class PeerConnectionService {
    * out to be this host itself are not counted.
    */
   targetCount(): number {
-    if (!this.#isConnecting) return this.initialTargets.length;
+    if (!this.#isConnecting.value) return this.initialTargets.length;
     return this.mesh.targetCount() + this.hostnameResolver.texts.length;
   }
 
@@ -123,16 +124,22 @@ export class PeerConnectionService {
 
   /** See `MeshContext.hasWaitedForPeers`. */
   hasWaitedForPeers(): boolean {
-    if (this.#hasWaited) return true;
-    const nowMs = this.#context.env.clock.nowMs();
-    if (!this.#isConnecting) return false;
-    const isAlone = this.mesh.topology.peers.size === 1;
-    const isExpecting =
-      this.#isNewMember || this.targetCount() + this.#context.store.state.neighbours.length > 0;
-    const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
-    this.#waitEndMs = Math.min(this.#waitEndMs, nowMs + waitMs);
-    this.#hasWaited = nowMs >= this.#waitEndMs && !this.mesh.catchUp.isPending;
-    return this.#hasWaited;
+    return this.#hasWaited.value;
+  }
+
+  #waitForPeers(): void {
+    const { env, store } = this.#context;
+    let endMs = Infinity;
+    const follower = env.scheduler.follow('the wait for peers', () => {
+      if (this.#hasWaited.value) return;
+      const isAlone = this.mesh.topology.peers.size === 1;
+      const isExpecting =
+        this.#isNewMember || this.targetCount() + store.state.neighbours.length > 0;
+      const waitMs = isAlone ? (isExpecting ? FIRST_CONNECTION_WAIT_MS : 0) : RECORDS_WAIT_MS;
+      endMs = Math.min(endMs, env.clock.nowMs() + waitMs);
+      this.#hasWaited.value = hasPassed(env.clock, endMs) && !this.mesh.catchUp.isPending;
+    });
+    follower.catchUp();
   }
 
   /** Returns the status of the mesh, including the peers whose hostnames do not resolve yet. */
@@ -186,14 +193,15 @@ export class PeerConnectionService {
       peerName: formatPeerName(this.#context.localPeer),
       configuredTargets: [...config.peers],
       // Once the mesh has the targets, it saves them itself, and may already have dropped some.
-      ...(!this.#isConnecting && { targets: [...this.initialTargets] }),
+      ...(!this.#isConnecting.value && { targets: [...this.initialTargets] }),
     });
   }
 
   async #dialInitialTargets(): Promise<void> {
     const resolved = await this.hostnameResolver.add(this.initialTargets);
-    this.#isConnecting = true;
+    this.#isConnecting.value = true;
     this.runner.connect(resolved, false);
+    this.#waitForPeers();
   }
 
   /**
@@ -408,7 +416,7 @@ export class PeerConnectionService {
         ];
         host.routes.setPeerPorts(dialled.flatMap((text) => parseTargetPort(text) ?? []));
         // The mesh learns a target only once dialling has started and its hostname has resolved.
-        const pending = this.#isConnecting ? [] : this.initialTargets;
+        const pending = this.#isConnecting.value ? [] : this.initialTargets;
         const targets = new Set([...texts, ...pending, ...this.hostnameResolver.texts]);
         store.update({
           targets: [...targets].filter((text) => !isLanDiscoveredTarget(text)),

@@ -17,6 +17,7 @@ import {
   nameSuffixOf,
   toDnsLabel,
 } from '../../lib/core/domain-name.ts';
+import { derive } from '../../lib/core/facts.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { HostDnsNameEntry } from './dns-report.ts';
@@ -40,14 +41,7 @@ export class HostDnsNameRegistrar {
   readonly #deps: HostDnsNameRegistrarDeps;
   /** The DNS name that this host had before the router restarted, or null if it had none. */
   #previousName: string | null = null;
-  /**
-   * The cached result of `list()`. The cache is valid while the DNS table's revision number equals
-   * `revision`.
-   */
-  #cachedHostList: {
-    readonly revision: number;
-    readonly hosts: readonly HostDnsNameEntry[];
-  } | null = null;
+  readonly #hosts = derive(() => this.#listHosts());
 
   constructor(localPeer: PeerName, deps: HostDnsNameRegistrarDeps) {
     this.#localPeer = localPeer;
@@ -86,24 +80,20 @@ export class HostDnsNameRegistrar {
    * Returns the hosts in the mesh that have registered a DNS name for themselves, sorted by name.
    */
   list(): readonly HostDnsNameEntry[] {
+    return this.#hosts.value;
+  }
+
+  #listHosts(): HostDnsNameEntry[] {
     const { names } = this.#deps;
-    const { revision } = names.table;
-    if (this.#cachedHostList?.revision === revision) return this.#cachedHostList.hosts;
     const hosts = new Map<PeerName, HostDnsNameEntry>();
-    for (const entry of names.table.all()) {
-      const { hostname, containerId, type, data, origin, tombstone } = entry;
-      if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID || type !== 'A' || tombstone !== 0) continue;
-      // The guard is asked last, because that is too slow for every name of a large network.
-      if (names.table.guard?.allows(entry) === false) continue;
+    for (const { hostname, data, origin } of names.table.listHostEntries()) {
       // Validate the hostname, because a malicious peer could otherwise inject lines into
       // /etc/hosts.
       const label = hostname.slice(0, -names.domain.length - 1);
       if (!names.isInLocalDomain(hostname) || !isValidHostnameLabel(label)) continue;
       hosts.set(origin, { peer: origin, hostname, address: data });
     }
-    const sorted = [...hosts.values()].sort((a, b) => (a.hostname < b.hostname ? -1 : 1));
-    this.#cachedHostList = { revision, hosts: sorted };
-    return sorted;
+    return [...hosts.values()].sort((a, b) => (a.hostname < b.hostname ? -1 : 1));
   }
 
   /**

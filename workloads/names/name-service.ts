@@ -83,7 +83,15 @@ export function createNameRegistry(
       warn: (kind, text, fields) => limited.warn(kind, text, fields, clock.nowMs()),
     },
   );
-  members?.subscribe(() => names.table.handleHostNamesChanged());
+  members?.subscribe(({ records }) => {
+    const entries = records.flatMap((record) => record.entries);
+    // Only hosts and grants decide which names the guard hides.
+    if (
+      entries.length === 0 ||
+      entries.some((entry) => !('text' in entry) || entry.type === 'grant')
+    )
+      names.table.handleHostNamesChanged();
+  });
   names.onLocalEntriesChanged = () => workloadStore.markDirty();
   return names;
 }

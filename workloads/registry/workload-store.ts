@@ -9,6 +9,7 @@ import { DNS_RECORD_TYPES } from '../../dns/record-data.ts';
 import { StateFileName } from '../../lib/api/host-resource-names.ts';
 import { CONTAINER_HEALTH_STATES, isContainerId } from '../../lib/core/containers.ts';
 import type { Env } from '../../lib/core/env.ts';
+import { announce } from '../../lib/core/facts.ts';
 import { createBackupHardLink } from '../../lib/core/io/backup-file.ts';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
 import { JournalledFile } from '../../lib/core/io/journalled-file.ts';
@@ -220,9 +221,13 @@ export class WorkloadStore {
     return this.#sections.flatMap((section) => section.leasedAddresses?.(this.loaded) ?? []);
   }
 
-  /** Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. */
+  /**
+   * Schedules a write of `workloads.json`. Call this whenever any of the stored data changes. A
+   * function that has called `dependOn` with this store then runs again.
+   */
   markDirty(): void {
     this.#save.markChanged();
+    announce(this);
     for (const listener of this.#listeners) listener();
   }
 

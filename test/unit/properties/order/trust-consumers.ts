@@ -152,9 +152,10 @@ export class TrustObserver {
     const { members, rules, approvals } = this.#parts;
     // A host deliberately keeps denying a key whose revocation a rotation has dropped, so neither
     // the grants nor the members are compared with the denylist applied.
-    const { policies, certificates } = members.store;
+    const { certificates } = members.store;
+    const policiesOf = () => members.store.policiesOf('grant');
     const acceptedKeyOf = (name: PeerName) => members.store.holderOf(name);
-    const grants = new Grants({ policies, certificates, acceptedKeyOf });
+    const grants = new Grants({ policiesOf, certificates, acceptedKeyOf });
     return {
       caKey: members.caKey,
       grants: [grants.admins, grants.byWorker],

@@ -1,8 +1,10 @@
 /** Tests which connection targets the router saves, and how long it waits for its peers. */
+
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { HostFacts } from '../../../../host/facts.ts';
 import { systemClock } from '../../../../lib/core/clock.ts';
+import { doubtAllFacts } from '../../../../lib/core/facts.ts';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import { TcpTransport } from '../../../../mesh/io/tcp-transport.ts';
 import { PeerCommands } from '../../../../router/peers/peer-commands.ts';
@@ -36,7 +38,13 @@ function setup(t: TestContext, stored: Partial<RouterState> = {}, peers = ['host
   t.mock.method(TcpTransport.prototype, 'dial', () => {});
   t.mock.method(hostnameResolver, 'resolve', () => Promise.reject(new Error('no such host')));
   const commands = new PeerCommands({ ...context, peers: service }, dataPlane.sleeve);
-  return { service, state, commands, mesh, time };
+  const skipTime = (ms: number): void => {
+    time.skippedMs += ms;
+    // The timers of deadlines do not notice the skip.
+    doubtAllFacts();
+    context.env.scheduler.catchUp();
+  };
+  return { service, state, commands, mesh, skipTime };
 }
 
 test('a peer whose hostname does not resolve stays saved until it is forgotten', async (t) => {
@@ -89,25 +97,26 @@ for (const [host, stored, peers, isSynced] of [
   ['that has never had a peer', SAVED, [], true],
 ] as const) {
   test(`a host ${host} stops waiting, and is ${isSynced ? '' : 'not '}synced`, async (t) => {
-    const { service, mesh, time } = setup(t, stored, [...peers]);
+    const { service, mesh, skipTime } = setup(t, stored, [...peers]);
     t.after(() => mesh.stop());
     await service.connect();
     await service.initialDialsStarted;
     assert.equal(service.hasWaitedForPeers(), peers.length === 0);
-    time.skippedMs = 10_000;
+    skipTime(10_000);
     assert.deepEqual([service.hasWaitedForPeers(), service.isSynced()], [true, isSynced]);
   });
 }
 
 test('the wait for peers lasts while a neighbour is still sending its records', async (t) => {
-  const { service, mesh, time } = setup(t);
+  const { service, mesh, skipTime } = setup(t);
   t.after(() => mesh.stop());
   await service.connect();
   await service.initialDialsStarted;
   const pending = t.mock.getter(service.mesh.catchUp, 'isPending', () => true);
   assert.equal(service.hasWaitedForPeers(), false);
-  time.skippedMs = 15_000;
+  skipTime(15_000);
   assert.equal(service.hasWaitedForPeers(), false);
   pending.mock.restore();
+  skipTime(0);
   assert.equal(service.hasWaitedForPeers(), true);
 });
