@@ -4,7 +4,7 @@
  * (outbound/multicast-link-selector.ts). Broadcasts never mark a peer as active.
  */
 import type { PeerName } from '../lib/core/peer-name.ts';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/overlay-transport.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../mesh/transport/overlay-transport.ts';
 import { isDeliveryProbe } from './packet/delivery-probe.ts';
 import type { Frame } from './packet/frame.ts';
 

@@ -4,7 +4,7 @@
  */
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { PeerTraffic } from '../lib/core/protocol-status.ts';
-import type { LinkTraffic } from '../mesh/overlay-transport.ts';
+import type { LinkTraffic } from '../mesh/transport/overlay-transport.ts';
 import { DROP_REASON_NAMES, type DropReason } from './drop-reason.ts';
 
 /**

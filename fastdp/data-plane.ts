@@ -29,7 +29,7 @@ import type {
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../mesh/overlay-transport.ts';
+} from '../mesh/transport/overlay-transport.ts';
 import { ActivePeerTracker } from './active-peer-tracker.ts';
 import { AddressGuard, type AddressGuardTable, type AddressRefusalSink } from './address-guard.ts';
 import { DataPlaneCounters } from './counters.ts';

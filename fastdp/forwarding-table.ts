@@ -4,7 +4,7 @@
  * Source: spec/weave-net-2/wire-protocol.md 12.3, 12.4.
  */
 import type { PeerName } from '../lib/core/peer-name.ts';
-import type { ForwardingTables, SealingPolicy } from '../mesh/overlay-transport.ts';
+import type { ForwardingTables, SealingPolicy } from '../mesh/transport/overlay-transport.ts';
 import type { Link } from './link/link.ts';
 import { readU16, readU32, readU48 } from './packet/datagram-layout.ts';
 

@@ -14,7 +14,7 @@ import type {
   LinkTraffic,
   TransportConnectionParams,
   TransportEvent,
-} from '../mesh/overlay-transport.ts';
+} from '../mesh/transport/overlay-transport.ts';
 import type { DataPlaneCounters } from './counters.ts';
 import type { DatagramPort } from './datagram-and-tap-ports.ts';
 import type { ForwardingTable } from './forwarding-table.ts';

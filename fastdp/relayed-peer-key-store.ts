@@ -7,7 +7,7 @@
 import type { AeadCiphers } from '../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import { TokenBucket } from '../lib/core/rate-limits.ts';
-import type { PairKey } from '../mesh/overlay-transport.ts';
+import type { PairKey } from '../mesh/transport/overlay-transport.ts';
 import type { DataPlaneCounters } from './counters.ts';
 import { DropReason } from './drop-reason.ts';
 import { PairKeyring } from './keys/peer-pair-keyring.ts';

@@ -4,7 +4,7 @@
  */
 import type { LogFields } from '../lib/core/log.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
-import type { GossipData } from '../mesh/gossip-channel.ts';
+import type { GossipData } from '../mesh/gossip/gossip-channel.ts';
 import type {
   AddressInPeerRangeStatus,
   IpamAction,

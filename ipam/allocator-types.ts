@@ -15,7 +15,7 @@ import type { Ipv4, NumericIpv4Cidr } from '../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { RangeOwnerStatus } from '../lib/core/protocol-status.ts';
 import type { Random } from '../lib/core/random.ts';
-import type { GossipData } from '../mesh/gossip-channel.ts';
+import type { GossipData } from '../mesh/gossip/gossip-channel.ts';
 import type { MemberKeyring, SignatureVerifier } from '../mesh/members/keyring.ts';
 
 /** Name of the IPAM gossip channel, as defined by Weave Net 2. */

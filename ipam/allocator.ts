@@ -15,7 +15,7 @@ import { formatMac } from '../lib/core/mac.ts';
 import { formatIpv4, type Ipv4, type NumericIpv4Cidr } from '../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { Problem } from '../lib/core/problem.ts';
-import type { DigestSyncState, GossipChannel, GossipData } from '../mesh/gossip-channel.ts';
+import type { DigestSyncState, GossipChannel, GossipData } from '../mesh/gossip/gossip-channel.ts';
 import { IpamActionQueue } from './action-queue.ts';
 import { AddressConflictCheck } from './address-conflict-check.ts';
 import { AllocationState } from './allocation/allocation-state.ts';

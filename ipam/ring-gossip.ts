@@ -4,7 +4,7 @@
  */
 import { ProtocolError } from '../lib/core/errors.ts';
 import { formatPeerName, type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
-import type { GossipData } from '../mesh/gossip-channel.ts';
+import type { GossipData } from '../mesh/gossip/gossip-channel.ts';
 import type { IpamActionQueue } from './action-queue.ts';
 import type { AllocationState } from './allocation/allocation-state.ts';
 import type { PendingAddressRequests } from './allocation/pending-requests.ts';

@@ -7,16 +7,16 @@ import type { Cidr, Ip } from '../lib/core/ip.ts';
 import type { Logger } from '../lib/core/log.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { Random } from '../lib/core/random.ts';
+import type { DialAction } from './dial/dialer.ts';
+import type { KnownPeer } from './dial/known-neighbours.ts';
 import type { Gossip, GossipDeps } from './gossip/gossip.ts';
 import type { MemberKeyring, SignatureVerifier } from './members/keyring.ts';
 import type { NetworkMembership } from './members/network-membership.ts';
-import type { OverlayTransport } from './overlay-transport.ts';
 import type { ProtocolVersion } from './peer/connection.ts';
 import type { LocalIdentityProvenance } from './peer/decide-identity-reset.ts';
-import type { DialAction } from './peer/dialer.ts';
-import type { KnownPeer } from './peer/known-neighbours.ts';
 import type { Cipher } from './peer/negotiate-cipher.ts';
 import type { PeerNameOwner } from './peer/peer-name-conflict-resolver.ts';
+import type { OverlayTransport } from './transport/overlay-transport.ts';
 
 export interface MeshOptions {
   readonly name: PeerName;

@@ -23,37 +23,40 @@ import { errorCode, errorText } from '../lib/core/errors.ts';
 import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.ts';
 import { RateLimitedLog } from '../lib/core/log.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
-import type { SessionAdmissionMeshView } from './admission-control.ts';
-import { buildMeshStatus } from './build-mesh-status.ts';
-import { CONTROL_TAG } from './control-message.ts';
-import { DataLinks } from './data-links.ts';
-import { ForcedTcpList } from './forced-tcp.ts';
+import type { ResolvedTarget } from './dial/configured-peers.ts';
+import type { DialError } from './dial/dial-target.ts';
+import type { KnownPeer } from './dial/known-neighbours.ts';
+import { NeighbourSelection } from './dial/neighbour-selection.ts';
 import { CatchUpTracker } from './gossip/catch-up-tracker.ts';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.ts';
-import type { GossipSender, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.ts';
-import { GossipPump } from './gossip-pump.ts';
+import type {
+  GossipSender,
+  PartialGossipChannel,
+  TopologyGossipSender,
+} from './gossip/gossip-channel.ts';
+import { GossipPump } from './gossip/gossip-pump.ts';
 import { TrustRecordChannel } from './members/trust-record-channel.ts';
-import { MeshCounters } from './mesh-counters.ts';
-import type { MeshStatus } from './mesh-status-types.ts';
 import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.ts';
-import { NeighbourSelection } from './neighbour-selection.ts';
-import type { DataCipher } from './overlay-transport.ts';
 import { HostEndpoints } from './pair/host-endpoints.ts';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.ts';
+import type { SessionAdmissionMeshView } from './peer/admission-control.ts';
 import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.ts';
-import type { ResolvedTarget } from './peer/configured-peers.ts';
 import type { NewTcpConnection } from './peer/connection.ts';
+import { CONTROL_TAG } from './peer/control-message.ts';
 import {
   decideIdentityChange,
   type IdentityChallenge,
   type LocalIdentityProvenance,
 } from './peer/decide-identity-reset.ts';
-import type { DialError } from './peer/dial-target.ts';
-import type { KnownPeer } from './peer/known-neighbours.ts';
 import {
   PeerNameConflictResolver,
   type PeerNameOwner,
 } from './peer/peer-name-conflict-resolver.ts';
+import {
+  ADDRESS_PROBE_TARGET,
+  type SessionEvent,
+  SessionLifecycle,
+} from './peer/session-lifecycle.ts';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -68,8 +71,9 @@ import {
 import { RecordStore } from './records/record-store.ts';
 import { selectSavedRecords } from './records/select-saved-records.ts';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.ts';
-import { ADDRESS_PROBE_TARGET, type SessionEvent, SessionLifecycle } from './session-lifecycle.ts';
-import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.ts';
+import { buildMeshStatus } from './status/build-mesh-status.ts';
+import { MeshCounters } from './status/mesh-counters.ts';
+import type { MeshStatus } from './status/mesh-status-types.ts';
 import { TopologyVersionLimits } from './topology/entry-version-limits.ts';
 import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.ts';
 import { LinkAvoidance } from './topology/link-avoidance.ts';
@@ -81,11 +85,15 @@ import {
 import type { PeerEntry, PeerTable } from './topology/peer-table.ts';
 import type { Routes } from './topology/routes.ts';
 import { Topology, type TopologyEvent } from './topology/topology.ts';
+import { DataLinks } from './transport/data-links.ts';
+import { ForcedTcpList } from './transport/forced-tcp.ts';
+import type { DataCipher } from './transport/overlay-transport.ts';
+import { TCP_FALLBACK_FEATURE_KEY } from './transport/tcp-fallback-queues.ts';
 import {
   type TransportPeerEvent,
   TransportSelector,
   type TransportSelectorAction,
-} from './transport-selector.ts';
+} from './transport/transport-selector.ts';
 
 /**
  * How long to wait before resynchronising with neighbours after a peer name has been reassigned to

@@ -21,7 +21,7 @@ import type { AddressRange } from '../../ipam/space/address-range.ts';
 import { sha256TruncatedTo64Bits } from '../../lib/core/crypto/digest.ts';
 import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
 import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
-import type { PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
 import {
   ADDRESSES_PER_MEMBER,
   ALLOCATION_RANGE,

@@ -10,7 +10,7 @@ import { systemClock } from '../../lib/core/clock.ts';
 import type { NetworkPassword } from '../../lib/core/crypto/network-password.ts';
 import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
 import { systemRandom } from '../../lib/sys/random.ts';
-import type { PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
 import { hostHolder, tokenHolder } from '../../mesh/members/grants.ts';
 import type { JoinGrant } from '../../mesh/members/membership-types.ts';
 import { NetworkMembership } from '../../mesh/members/network-membership.ts';

@@ -13,7 +13,7 @@ import { fileURLToPath } from 'node:url';
 import { DataPlane } from '../../fastdp/data-plane.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import { SocketAddress } from '../../lib/core/socket-address.ts';
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import { DiscardingTapPort, InMemoryDatagramPort } from './ports.ts';
 import {
   aead,

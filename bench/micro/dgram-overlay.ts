@@ -15,7 +15,7 @@ import type {
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import { DiscardingTapPort } from './ports.ts';
 
 /** The size of the send buffer, which only needs to hold one maximum-size datagram at a time. */

@@ -6,7 +6,7 @@
 import { findSenderLink } from '../../fastdp/inbound/find-sender-link.ts';
 import { openDatagram } from '../../fastdp/inbound/open-datagram.ts';
 import { ReceivedDatagram } from '../../fastdp/inbound/received-datagram.ts';
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import {
   BENCH_CIPHERS,
   BENCH_LOCAL_PEER,

@@ -22,7 +22,10 @@ import type { Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { loadAesGcmBackend } from '../../lib/sys/crypto/load-aead.ts';
 import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
-import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import type {
+  DataCipher,
+  TransportConnectionParams,
+} from '../../mesh/transport/overlay-transport.ts';
 import { makeGuardTable } from '../guard-table.ts';
 import { DiscardingDatagramPort, DiscardingTapPort } from './ports.ts';
 

@@ -1,5 +1,5 @@
 /** Benchmarks encapsulation and encryption with each cipher, for full-size and 64-byte frames. */
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import {
   BENCH_CIPHERS,
   BENCH_LOCAL_PEER,

@@ -14,7 +14,7 @@ import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../mesh/gossip-channel.ts';
+} from '../../mesh/gossip/gossip-channel.ts';
 import type { RecordPubSub } from '../../mesh/records/signed-record.ts';
 import {
   computeNameEntryKey,

@@ -5,7 +5,7 @@
 import type { Endpoint } from '../../lib/core/ip.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import { SocketAddress } from '../../lib/core/socket-address.ts';
-import type { TransportEvent } from '../../mesh/overlay-transport.ts';
+import type { TransportEvent } from '../../mesh/transport/overlay-transport.ts';
 import type { DatagramPort } from '../datagram-and-tap-ports.ts';
 import { readU48 } from '../packet/datagram-layout.ts';
 import { NO_CONNECTION_ID } from './deliver-frame.ts';

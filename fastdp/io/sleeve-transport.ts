@@ -21,7 +21,7 @@ import type {
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import {
   type AddressGuardTable,
   type AddressRefusalSink,

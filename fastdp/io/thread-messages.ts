@@ -18,7 +18,7 @@ import type {
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import type { AddressGuardTable } from '../address-guard.ts';
 import type { GateSettings } from '../gate/gate-table.ts';
 import type { PublishedPortTable } from '../published-port-guard.ts';

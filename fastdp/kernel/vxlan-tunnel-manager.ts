@@ -23,7 +23,7 @@ import type {
   ForwardingTables,
   TransportConnectionParams,
   TransportEvent,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import { subtractTraffic } from '../counters.ts';
 import {
   ANY_VNI,

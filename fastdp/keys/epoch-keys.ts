@@ -14,7 +14,7 @@ import { hkdfSync } from 'node:crypto';
 import { ByteWriter, encodeUtf8 } from '../../lib/core/bytes.ts';
 import type { AeadCiphers, AeadFactory } from '../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import {
   AEAD_KEY_EPOCH_MASK,
   WIRE_PEER_NAME_BYTES,

@@ -25,7 +25,7 @@ import type {
   AeadSealer,
 } from '../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { PairKey } from '../../mesh/overlay-transport.ts';
+import type { PairKey } from '../../mesh/transport/overlay-transport.ts';
 import { DropReason } from '../drop-reason.ts';
 import {
   readSealedFrameCounter,

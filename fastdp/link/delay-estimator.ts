@@ -3,7 +3,7 @@
  * routing. Queues build up on whichever path carries the traffic, so reacting to queueing delay
  * would make routes oscillate (RFC 9616).
  */
-import { GOOD_LINK_COST_MS } from '../../mesh/overlay-transport.ts';
+import { GOOD_LINK_COST_MS } from '../../mesh/transport/overlay-transport.ts';
 
 /**
  * The delay estimate is updated only if every RTT sample during CONFIRM_MS differs from the

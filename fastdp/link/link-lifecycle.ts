@@ -20,7 +20,7 @@ import type { Family } from '../../lib/core/ip.ts';
 import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import type { SocketAddress, UnderlayPath } from '../../lib/core/socket-address.ts';
-import type { DataCipher, TransportAttributes } from '../../mesh/overlay-transport.ts';
+import type { DataCipher, TransportAttributes } from '../../mesh/transport/overlay-transport.ts';
 import { FRAGMENTATION_TEST_FRAME_BYTES, tunnelOverheadBytes } from '../packet/datagram-layout.ts';
 import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.ts';
 import { PathMtuDiscovery } from './path-mtu-discovery.ts';

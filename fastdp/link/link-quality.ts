@@ -17,7 +17,7 @@ import {
   GOOD_LINK_COST_MS,
   type LinkCost,
   type LinkTraffic,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import { DelayEstimator } from './delay-estimator.ts';
 
 /**

@@ -10,7 +10,7 @@ import { WeaveError } from '../../lib/core/errors.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { SocketAddress } from '../../lib/core/socket-address.ts';
-import type { TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import type { TransportConnectionParams } from '../../mesh/transport/overlay-transport.ts';
 import type { PeerTrafficCounters } from '../counters.ts';
 import { ReceiveKeys, SendKeys } from '../keys/aead-keys.ts';
 import {

@@ -12,7 +12,7 @@ import {
   type LinkCost,
   type LinkTraffic,
   type TransportEvent,
-} from '../../mesh/overlay-transport.ts';
+} from '../../mesh/transport/overlay-transport.ts';
 import { type PeerTrafficCounters, subtractTraffic } from '../counters.ts';
 import type { Link } from './link.ts';
 import {

@@ -1,10 +1,10 @@
 /**
  * Labels the frames of a link that runs over TCP, so that the mesh can queue their datagrams by
- * flow although they are encrypted (mesh/tcp-fallback-queues.ts). Frames with different labels
- * cannot share a datagram, and each datagram costs a write. So only flows with large frames get
- * labels of their own, and all others share one.
+ * flow although they are encrypted (mesh/transport/tcp-fallback-queues.ts). Frames with different
+ * labels cannot share a datagram, and each datagram costs a write. So only flows with large frames
+ * get labels of their own, and all others share one.
  */
-import { MAX_SESSION_QUEUE_BYTES } from '../../mesh/overlay-transport.ts';
+import { MAX_SESSION_QUEUE_BYTES } from '../../mesh/transport/overlay-transport.ts';
 import { hashFlow } from '../packet/flow-hash.ts';
 
 /** The label of control frames and of the flows that send only small frames. */

@@ -2,7 +2,7 @@
  * Notices ARP and NDP requests that workloads repeat. If another host's bridge loses frames, they
  * are the only sign of it, because no frame is ever addressed to that host.
  */
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/transport/overlay-transport.ts';
 import { type IpAddressMapKey, parseArpOrNdp } from '../packet/arp-ndp.ts';
 import type { Frame } from '../packet/frame.ts';
 

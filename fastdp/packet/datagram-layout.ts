@@ -26,7 +26,7 @@
 import type { Family } from '../../lib/core/ip.ts';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import { DropReason } from '../drop-reason.ts';
 
 export const WIRE_PEER_NAME_BYTES = 6;

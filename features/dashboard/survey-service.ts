@@ -10,7 +10,7 @@ import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import { describeOwnHost } from '../../lib/health/describe-own-host.ts';
-import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import { ANSWER_TIMEOUT_MS, HostSurvey } from './host-survey.ts';
 import { decodeSurveyMessage, encodeSurveyMessage, type SurveyMessage } from './survey-message.ts';

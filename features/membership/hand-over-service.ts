@@ -12,7 +12,7 @@ import { errorFields, RequestError } from '../../lib/core/errors.ts';
 import { RateLimitedLog } from '../../lib/core/log.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { MemberSummary } from '../../mesh/members/membership-types.ts';
 import { findOtherAdmin } from './hand-over-conditions.ts';
 import type { MemberChangeContext } from './member-change-plan.ts';

@@ -8,7 +8,7 @@ import { ByteReader, concatBytes, decodeUtf8, encodeUtf8 } from '../../lib/core/
 import { formatEndpoint, parseEndpoint } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
-import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { JoinClientConnection, JoinClientHandler } from '../../mesh/io/mesh-runner.ts';
 import type { Mesh } from '../../mesh/mesh.ts';
 

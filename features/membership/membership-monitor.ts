@@ -23,7 +23,7 @@ import {
 import type { MemberSummary } from '../../mesh/members/membership-types.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import type { KeyRevocation, PolicyEntry } from '../../mesh/members/trust-record.ts';
-import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import type { MemberContext } from './context.ts';
 import { formatPolicyText, type MemberDirectory, readMemberDirectory } from './member-directory.ts';
 import {

@@ -14,7 +14,7 @@ import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import { parseOrNull } from '../../lib/core/untrusted-text.ts';
-import type { GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { MemberContext } from './context.ts';
 import { PROBE_RESULTS } from './probe-port.ts';
 import { type Publication, parsePublication } from './publication.ts';

@@ -14,7 +14,7 @@ import type { Clock } from '../../lib/core/clock.ts';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import type { Problem } from '../../lib/core/problem.ts';
-import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { IpamStateMachine } from '../allocator.ts';
 import type {
   AddressInPeerRangeStatus,

@@ -4,7 +4,11 @@
  * is sent instead, so that peers never depend on a change that a power failure could undo.
  */
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { DigestSyncState, GossipChannel, GossipData } from '../../mesh/gossip-channel.ts';
+import type {
+  DigestSyncState,
+  GossipChannel,
+  GossipData,
+} from '../../mesh/gossip/gossip-channel.ts';
 import { RelayedIpamBroadcast } from '../ring-gossip.ts';
 
 export class PersistedStateGossipChannel implements GossipChannel {

@@ -45,7 +45,7 @@ import {
 } from '../../lib/core/bytes.ts';
 import { xorHashInto } from '../../lib/core/crypto/digest.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
-import type { DigestSyncState, GossipData, PartialGossipChannel } from '../gossip-channel.ts';
+import type { DigestSyncState, GossipData, PartialGossipChannel } from './gossip-channel.ts';
 
 /**
  * The handshake feature in which a router lists the digest protocol versions that it supports,

@@ -6,8 +6,7 @@
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import type { GossipMessage } from '../control-message.ts';
-import type { GossipData, PartialGossipChannel, TopologyGossipSender } from '../gossip-channel.ts';
+import type { GossipMessage } from '../peer/control-message.ts';
 import {
   bucketsFor,
   createDigestSyncRequest,
@@ -17,6 +16,7 @@ import {
   hasStateToCompare,
   respondToDigests,
 } from './digest-sync.ts';
+import type { GossipData, PartialGossipChannel, TopologyGossipSender } from './gossip-channel.ts';
 import { InitialSyncTracker } from './initial-sync-tracker.ts';
 import { LARGE_GOSSIP_THRESHOLD_BYTES, LargeMessageQueue } from './large-message-queue.ts';
 import { RELAY_DEDUP_WINDOW_MS, RelayOnlyGossipChannel } from './relay-only-channel.ts';

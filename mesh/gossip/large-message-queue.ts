@@ -3,8 +3,8 @@
  * large network from a legacy peer. The channel splits each message into chunks
  * (`GossipChannel.splitPayload`), and the event loop runs between chunks.
  */
-import type { GossipMessage } from '../control-message.ts';
-import type { PartialGossipChannel } from '../gossip-channel.ts';
+import type { GossipMessage } from '../peer/control-message.ts';
+import type { PartialGossipChannel } from './gossip-channel.ts';
 
 /**
  * Messages of at least this size are split. Smaller messages take a few milliseconds at most to

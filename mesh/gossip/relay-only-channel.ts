@@ -6,7 +6,7 @@
 import { hash } from 'node:crypto';
 import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { GossipData, PartialGossipChannel } from '../gossip-channel.ts';
+import type { GossipData, PartialGossipChannel } from './gossip-channel.ts';
 
 /**
  * How long the hash of a relayed payload is remembered for duplicate detection. This window must

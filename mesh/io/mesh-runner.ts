@@ -8,12 +8,12 @@ import { errorFields } from '../../lib/core/errors.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { ResolvedTarget } from '../dial/configured-peers.ts';
+import type { KnownPeer } from '../dial/known-neighbours.ts';
 import type { Mesh } from '../mesh.ts';
-import type { MeshStatus } from '../mesh-status-types.ts';
 import type { MeshAction } from '../mesh-types.ts';
-import type { ResolvedTarget } from '../peer/configured-peers.ts';
-import type { KnownPeer } from '../peer/known-neighbours.ts';
 import type { PeerNameOwner } from '../peer/peer-name-conflict-resolver.ts';
+import type { MeshStatus } from '../status/mesh-status-types.ts';
 import type { TcpTransport } from './tcp-transport.ts';
 
 /** Maximum timer delay. A cap is needed because setTimeout overflows at 2^31 ms. */

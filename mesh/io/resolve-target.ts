@@ -10,7 +10,7 @@ import {
 import { readRegularFileOrNull } from '../../lib/core/io/edit-file.ts';
 import { type Ip, isIpv6, isLinkLocal, parseIpOrNull } from '../../lib/core/ip.ts';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
-import type { ResolvedTarget } from '../peer/configured-peers.ts';
+import type { ResolvedTarget } from '../dial/configured-peers.ts';
 
 /**
  * How long to wait for getaddrinfo, which may be busy with other names, before querying DNS

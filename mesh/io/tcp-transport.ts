@@ -26,9 +26,9 @@ import {
   trySetIntSocketOption,
 } from '../../lib/sys/socket-options.ts';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.ts';
+import type { DialError } from '../dial/dial-target.ts';
+import type { DialAction } from '../dial/dialer.ts';
 import type { NewTcpConnection } from '../peer/connection.ts';
-import type { DialError } from '../peer/dial-target.ts';
-import type { DialAction } from '../peer/dialer.ts';
 import { HappyEyeballs } from './happy-eyeballs.ts';
 import { createListenError, describeDialFailure } from './socket-errors.ts';
 import { TcpSession, WRITE_STALL_TIMEOUT_MS } from './tcp-session.ts';

@@ -7,7 +7,7 @@ import { errorCode } from '../../lib/core/errors.ts';
 import { formatEndpoint, type Ip } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
-import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../peer/configured-peers.ts';
+import { LAN_TARGET_PREFIX, type ResolvedTarget } from '../dial/configured-peers.ts';
 import { decodeLanAnnouncement, encodeLanAnnouncement } from './lan-announcement.ts';
 
 export interface MulticastDiscoveryOptions {

@@ -15,7 +15,7 @@ import type {
   GossipData,
   PartialGossipChannel,
   TopologyGossipSender,
-} from '../gossip-channel.ts';
+} from '../gossip/gossip-channel.ts';
 import type { NetworkMembership } from './network-membership.ts';
 import {
   batchTrustRecords,

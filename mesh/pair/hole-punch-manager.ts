@@ -21,7 +21,7 @@ import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
-} from '../gossip-channel.ts';
+} from '../gossip/gossip-channel.ts';
 import type { HostEndpoints } from './host-endpoints.ts';
 import { isCarrierNat, isSymmetricNat, type NatCandidate } from './nat-candidates.ts';
 import type { PairKeyExchangeResult } from './pair-key-exchange.ts';

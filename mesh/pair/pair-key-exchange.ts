@@ -43,10 +43,10 @@ import {
   type GossipSender,
   NOOP_GOSSIP_SENDER,
   type PartialGossipChannel,
-} from '../gossip-channel.ts';
+} from '../gossip/gossip-channel.ts';
 import type { MemberKeyring } from '../members/keyring.ts';
-import type { PairKey } from '../overlay-transport.ts';
 import { CHACHA, type Cipher, selectCommonCipher } from '../peer/negotiate-cipher.ts';
+import type { PairKey } from '../transport/overlay-transport.ts';
 import { encodeNatCandidates, type NatCandidate, readNatCandidates } from './nat-candidates.ts';
 
 const PAIR_CHANNEL = 'pair';

@@ -7,7 +7,7 @@
 import { isIpv6, parseEndpointIp } from '../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
-import type { DataCipher } from '../overlay-transport.ts';
+import type { DataCipher } from '../transport/overlay-transport.ts';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,

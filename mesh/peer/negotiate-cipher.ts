@@ -6,7 +6,7 @@
  * The feature map is encrypted, which prevents cipher downgrade attacks.
  */
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
-import type { DataCipher } from '../overlay-transport.ts';
+import type { DataCipher } from '../transport/overlay-transport.ts';
 
 export type Cipher = Exclude<DataCipher, 'none'>;
 

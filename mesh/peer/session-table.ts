@@ -4,8 +4,8 @@
  */
 import type { Endpoint, Family } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { DialError } from '../dial/dial-target.ts';
 import type { Connection, NewTcpConnection, PeerHandshakeInfo } from './connection.ts';
-import type { DialError } from './dial-target.ts';
 
 /**
  * Maximum number of concurrent inbound handshakes. If the limit is exceeded, the oldest handshake

@@ -24,7 +24,7 @@ import {
   type GossipData,
   type GossipSender,
   NOOP_GOSSIP_SENDER,
-} from '../gossip-channel.ts';
+} from '../gossip/gossip-channel.ts';
 import type { MemberKeyring, SignatureVerifier } from '../members/keyring.ts';
 import {
   computeRecordDigest,

@@ -18,13 +18,13 @@
 import type { RateLimitedLog } from '../../lib/core/log.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import type { RecordPubSub } from '../records/signed-record.ts';
 import {
   GOOD_LINK_COST_MS,
   LAST_RESORT_COST_MS,
   type LinkCost,
   type LinkCostSource,
-} from '../overlay-transport.ts';
-import type { RecordPubSub } from '../records/signed-record.ts';
+} from '../transport/overlay-transport.ts';
 import { isPunchedLink } from './link-address.ts';
 import { describeLinkCost, LinkCostTable } from './link-costs.ts';
 import type { Routes } from './routes.ts';

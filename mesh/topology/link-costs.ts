@@ -9,8 +9,12 @@ import { ByteReader, ByteWriter, decodeUtf8, encodeUtf8 } from '../../lib/core/b
 import { DecodeError } from '../../lib/core/errors.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { parseReasonCode } from '../../lib/core/untrusted-text.ts';
-import { GOOD_LINK_COST_MS, type LinkCost, type LinkCostSource } from '../overlay-transport.ts';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../records/signed-record.ts';
+import {
+  GOOD_LINK_COST_MS,
+  type LinkCost,
+  type LinkCostSource,
+} from '../transport/overlay-transport.ts';
 
 /** Maximum number of links in a record, which keeps it below the maximum record size. */
 const MAX_PUBLISHED_LINKS = 400;

@@ -9,7 +9,7 @@ import { announce, dependOn, OwnedFact, untracked } from '../../lib/core/facts.t
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
 import type { GossipRoutes } from '../gossip/gossip.ts';
-import type { ForwardingTables } from '../overlay-transport.ts';
+import type { ForwardingTables } from '../transport/overlay-transport.ts';
 import { LinkGraphBuilder, type LinkGraphs } from './link-graph.ts';
 import { Routes, type TopologyView } from './routes.ts';
 

@@ -6,7 +6,7 @@
 import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
 import { splitGobValues } from '../../lib/core/gob/split-stream.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
-import type { DigestSyncState, GossipChannel, GossipData } from '../gossip-channel.ts';
+import type { DigestSyncState, GossipChannel, GossipData } from '../gossip/gossip-channel.ts';
 import { isCompactTopologyUpdate, TOPOLOGY_UPDATE_CHUNK_BYTES } from './compact-topology-codec.ts';
 import type { PeerTable, TopologyUpdateResult } from './peer-table.ts';
 

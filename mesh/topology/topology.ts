@@ -10,8 +10,8 @@
  */
 import type { Clock } from '../../lib/core/clock.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { TopologyGossipSender } from '../gossip-channel.ts';
-import type { ForwardingTables } from '../overlay-transport.ts';
+import type { TopologyGossipSender } from '../gossip/gossip-channel.ts';
+import type { ForwardingTables } from '../transport/overlay-transport.ts';
 import { toLinkAddress } from './link-address.ts';
 import type { PeerIdentity } from './peer-entry.ts';
 import {

@@ -6,7 +6,7 @@ import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.ts';
-import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import { DATA_PLANE_DEGRADED, DUPLICATE_MAC } from '../problems.ts';
 
 /** Returns the data plane's problems. `dataPlane` is null if the data plane is not responding. */

@@ -18,7 +18,7 @@ import { singleFlight } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { TrafficTotals } from '../../lib/health/drop-monitor.ts';
 import { sendGratuitousArp } from '../../lib/sys/ethernet/arp.ts';
-import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import type { RouterContext } from '../context.ts';
 import { DATA_PLANE_DEGRADED } from '../problems.ts';
 import { FlowSampler } from './flow-sampler.ts';

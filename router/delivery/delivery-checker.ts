@@ -16,7 +16,7 @@ import { isMulticastOrBroadcastMac, type Mac } from '../../lib/core/mac.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { type Random, randomIntBelow } from '../../lib/core/random.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/overlay-transport.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/transport/overlay-transport.ts';
 import {
   ARP_PROBE,
   type Bridge,

@@ -12,7 +12,7 @@ import { parseEndpointIp } from '../../lib/core/ip.ts';
 import { type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.ts';
 import { parseOrNull } from '../../lib/core/untrusted-text.ts';
-import type { ResolvedTarget } from '../../mesh/peer/configured-peers.ts';
+import type { ResolvedTarget } from '../../mesh/dial/configured-peers.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { PeersState } from '../state/peers-state.ts';
 import type { PeerConnectionService } from './peer-connection-service.ts';

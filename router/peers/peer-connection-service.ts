@@ -22,7 +22,7 @@ import { TcpTransport } from '../../mesh/io/tcp-transport.ts';
 import { isLanDiscoveredTarget } from '../../mesh/lan/multicast-discovery.ts';
 import { computeHostKeyId } from '../../mesh/members/trust-record.ts';
 import { Mesh } from '../../mesh/mesh.ts';
-import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import type { RouterContext } from '../context.ts';
 import type { DataPlaneFeature } from '../data-plane/index.ts';
 import type { IdentityChange } from './change-identity.ts';

@@ -11,9 +11,9 @@ import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Ip } from '../../lib/core/ip.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import { parseTargetAddress } from '../../lib/core/peer-target-address.ts';
+import type { ResolvedTarget } from '../../mesh/dial/configured-peers.ts';
 import { type NameLookup, resolveTarget } from '../../mesh/io/resolve-target.ts';
-import type { ConnectionStatus } from '../../mesh/mesh-status-types.ts';
-import type { ResolvedTarget } from '../../mesh/peer/configured-peers.ts';
+import type { ConnectionStatus } from '../../mesh/status/mesh-status-types.ts';
 
 const RETRY_BACKOFF = { firstMs: 5_000, maxMs: 60_000 };
 /** How long `add` waits for slow lookups before it returns the targets resolved so far. */

@@ -17,7 +17,7 @@ import type { Clock } from '../../lib/core/clock.ts';
 import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import type { GossipData, GossipSender } from '../../mesh/gossip-channel.ts';
+import type { GossipData, GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { Mesh } from '../../mesh/mesh.ts';
 
 const ECHO_REQUEST = 0;

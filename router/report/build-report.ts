@@ -23,8 +23,12 @@ import { toSortedDictionary } from '../../lib/core/report-json.ts';
 import { escapeUnprintable } from '../../lib/core/untrusted-text.ts';
 import { isUnencryptedConnection } from '../../lib/health/host-health.ts';
 import { assembleProblems, explainNotReady } from '../../lib/health/problem-list.ts';
-import type { ConnectionStatus, MeshStatus, PeerStatus } from '../../mesh/mesh-status-types.ts';
 import type { HolePunchFailure } from '../../mesh/pair/hole-punch-manager.ts';
+import type {
+  ConnectionStatus,
+  MeshStatus,
+  PeerStatus,
+} from '../../mesh/status/mesh-status-types.ts';
 import type { HealthProbeResult } from './health-probe-handler.ts';
 
 export interface ReportInput extends Pick<ReportSection, 'fastdp' | 'diagnostics'> {

@@ -3,7 +3,7 @@
 import type { SleeveStatus } from '../../fastdp/io/thread-messages.ts';
 import type { MeshContext } from '../../host/context.ts';
 import { DropMonitor } from '../../lib/health/drop-monitor.ts';
-import type { MeshStatus } from '../../mesh/mesh-status-types.ts';
+import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { DataPlaneFeature } from '../data-plane/index.ts';
 

@@ -38,7 +38,10 @@ import { ByteWriter } from '../../lib/core/bytes.ts';
 import type { AeadCiphers, Secretbox } from '../../lib/core/crypto/datagram-ciphers.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { UnderlayPath } from '../../lib/core/socket-address.ts';
-import type { DataCipher, TransportConnectionParams } from '../../mesh/overlay-transport.ts';
+import type {
+  DataCipher,
+  TransportConnectionParams,
+} from '../../mesh/transport/overlay-transport.ts';
 import { GuardedBuffer, GuardedPort } from './guarded-ports.ts';
 
 export const RIG_PEERS = {

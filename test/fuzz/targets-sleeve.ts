@@ -21,7 +21,7 @@ import {
   loadChaChaBackend,
 } from '../../lib/sys/crypto/load-aead.ts';
 import { loadSecretbox } from '../../lib/sys/crypto/secretbox.ts';
-import type { DataCipher } from '../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../mesh/transport/overlay-transport.ts';
 import { loadVectors } from '../support/vectors.ts';
 import { buildIpFrame, type IpFrameSpec } from '../unit/fastdp/io/offload/frames.ts';
 import { DataPlaneRig, frameRecord, RIG_PEERS, type RigCiphers } from './data-plane-rig.ts';

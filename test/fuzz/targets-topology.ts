@@ -2,7 +2,7 @@
 import { ByteReader } from '../../lib/core/bytes.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import { Dialer } from '../../mesh/peer/dialer.ts';
+import { Dialer } from '../../mesh/dial/dialer.ts';
 import { TopologyVersionLimits } from '../../mesh/topology/entry-version-limits.ts';
 import { encodeTopology } from '../../mesh/topology/legacy-topology-codec.ts';
 import { PeerTable } from '../../mesh/topology/peer-table.ts';

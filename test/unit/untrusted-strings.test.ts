@@ -36,7 +36,7 @@ import type { Ipv4 } from '../../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { toSafeNickname, toSafeWord } from '../../lib/core/untrusted-text.ts';
 import { systemRandom } from '../../lib/sys/random.ts';
-import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip-channel.ts';
+import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
 import { describeRangeMismatch, parseFeatures } from '../../mesh/peer/handshake-features.ts';
 import {
   decodePeerNameMessage,
@@ -330,7 +330,10 @@ const DECODERS: readonly Decoder[] = [
 /** The other files that decode text, by the reason why they need no grammar. */
 const EXEMPT = {
   'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
-  'channel names are only lookup keys': ['mesh/control-message.ts', 'mesh/gossip/digest-sync.ts'],
+  'channel names are only lookup keys': [
+    'mesh/peer/control-message.ts',
+    'mesh/gossip/digest-sync.ts',
+  ],
   'the text is only matched against a pattern': ['features/publications/publication-channel.ts'],
   'record IDs are only lookup keys': ['features/access/commands/change-confirmer.ts'],
   'the password is never printed': [

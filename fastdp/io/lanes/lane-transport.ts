@@ -10,7 +10,7 @@ import type {
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import { LinkControlMessageType } from '../../link/reachability-monitor.ts';
 import type { SleeveTransport } from '../sleeve-transport.ts';
 import type { TapQueueSteering } from '../tap-queue-steering.ts';

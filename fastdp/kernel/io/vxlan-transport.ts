@@ -16,7 +16,7 @@ import {
   PEER_ACTIVITY_REPORT_INTERVAL_MS,
   type TransportConnectionParams,
   type TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import { subtractTraffic } from '../../counters.ts';
 import { getSourcePeerIdFromVni, type KernelDropReason } from '../bpf-map-layout.ts';
 import {

@@ -10,7 +10,7 @@ import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { parseOrNull } from '../../../lib/core/untrusted-text.ts';
-import type { GossipSender } from '../../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../../mesh/gossip/gossip-channel.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import type { AccessContext } from '../context.ts';
 

@@ -7,7 +7,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { GossipData, PartialGossipChannel } from '../../../mesh/gossip-channel.ts';
+import type { GossipData, PartialGossipChannel } from '../../../mesh/gossip/gossip-channel.ts';
 import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import {
   decodeTrustRecord,

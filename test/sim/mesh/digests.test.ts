@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { GossipSender } from '../../../mesh/gossip-channel.ts';
+import type { GossipSender } from '../../../mesh/gossip/gossip-channel.ts';
 import { isConverged } from '../world/expect.ts';
 import { type FullHost, makeFullHost } from '../world/machines.ts';
 import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';

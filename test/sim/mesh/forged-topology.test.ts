@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { GossipChannel } from '../../../mesh/gossip-channel.ts';
+import type { GossipChannel } from '../../../mesh/gossip/gossip-channel.ts';
 import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
 import { hostKeyOf, membersOf, networkPassword, removeHosts } from '../../support/members.ts';

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../mesh/peer/known-neighbours.ts';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../mesh/dial/known-neighbours.ts';
 import { MembersWorld } from '../world/members-world.ts';
 import { SeededRandom } from '../world/seeded-random.ts';
 

@@ -3,8 +3,8 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { DataPlane } from '../../../fastdp/data-plane.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { TransportConnectionParams } from '../../../mesh/overlay-transport.ts';
 import { REKEY_INTERVAL_MS } from '../../../mesh/peer/session-rekeyer.ts';
+import type { TransportConnectionParams } from '../../../mesh/transport/overlay-transport.ts';
 import { DataPath } from '../world/data-path.ts';
 import {
   aead,

@@ -10,9 +10,9 @@ import { IDLE_PROBE_INTERVAL_MS } from '../../../fastdp/link/rtt-prober.ts';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { parseMac } from '../../../lib/core/mac.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import { LAST_RESORT_COST_MS } from '../../../mesh/overlay-transport.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import { decodeLinkCosts } from '../../../mesh/topology/link-costs.ts';
+import { LAST_RESORT_COST_MS } from '../../../mesh/transport/overlay-transport.ts';
 import { searchSize } from '../../support/thoroughness.ts';
 import {
   EtherType,

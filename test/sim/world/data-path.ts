@@ -12,7 +12,7 @@ import type {
   PairKey,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import { aead, FakeDatagrams, plainSecretbox } from './data-planes.ts';
 import { Driver } from './driver.ts';
 import type { EventQueue } from './event-queue.ts';

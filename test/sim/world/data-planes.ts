@@ -24,7 +24,7 @@ import type {
   ForwardingTables,
   TransportAttributes,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import { showBytes } from '../../support/golden.ts';
 import { EventQueue } from './event-queue.ts';
 import { SeededRandom } from './seeded-random.ts';

@@ -21,7 +21,7 @@ import type {
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import { Driver } from './driver.ts';
 import { ipOfName, type SimNetwork } from './sim-network.ts';
 import type { Underlay } from './underlay.ts';

@@ -10,7 +10,7 @@ import { Allocator } from '../../../ipam/allocator.ts';
 import type { IpamInitMode, IpamMeshView, IpamSnapshot } from '../../../ipam/allocator-types.ts';
 import type { Ipv4, NumericIpv4Cidr } from '../../../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { GossipChannel, GossipSender } from '../../../mesh/gossip-channel.ts';
+import type { GossipChannel, GossipSender } from '../../../mesh/gossip/gossip-channel.ts';
 import { createIpamMembershipView } from '../../../workloads/addresses/address-service.ts';
 import { testEnv } from '../../support/env.ts';
 import { memberContext } from '../../support/member-context.ts';

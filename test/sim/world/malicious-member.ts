@@ -14,7 +14,7 @@ import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../../mesh/gossip-channel.ts';
+} from '../../../mesh/gossip/gossip-channel.ts';
 import { encodeSignedRecords, signRecord } from '../../../mesh/records/signed-record.ts';
 import { encodeTopology } from '../../../mesh/topology/legacy-topology-codec.ts';
 import { encodeCompactTopology, entry, link, linkMap } from '../../support/topology.ts';

@@ -3,7 +3,7 @@ import { silentLogger } from '../../../lib/core/log.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { Mesh } from '../../../mesh/mesh.ts';
 import type { MeshDeps, MeshOptions } from '../../../mesh/mesh-types.ts';
-import type { OverlayTransport } from '../../../mesh/overlay-transport.ts';
+import type { OverlayTransport } from '../../../mesh/transport/overlay-transport.ts';
 import { membersOf } from '../../support/members.ts';
 import { SeededRandom } from './seeded-random.ts';
 

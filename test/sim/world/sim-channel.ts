@@ -5,7 +5,7 @@
 import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { GossipChannel, GossipData } from '../../../mesh/gossip-channel.ts';
+import type { GossipChannel, GossipData } from '../../../mesh/gossip/gossip-channel.ts';
 
 export class WordSetGossip implements GossipData {
   readonly words: ReadonlySet<string>;

@@ -8,7 +8,7 @@ import type {
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../mesh/transport/overlay-transport.ts';
 import type { SimWorld } from './sim-world.ts';
 
 const FAST_MS = 500;

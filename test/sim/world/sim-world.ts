@@ -1,7 +1,7 @@
 /** Interfaces shared by the components of the mesh simulation. */
 
+import type { DialAction } from '../../../mesh/dial/dialer.ts';
 import type { Mesh } from '../../../mesh/mesh.ts';
-import type { DialAction } from '../../../mesh/peer/dialer.ts';
 import type { EventQueue } from './event-queue.ts';
 import type { HostKeys } from './host-keys.ts';
 import type { SeededRandom } from './seeded-random.ts';

@@ -1,5 +1,5 @@
 /** Test fixture with two connected data planes, and helpers that build workload frames. */
-import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../mesh/transport/overlay-transport.ts';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from './data-planes.ts';
 import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from './frames.ts';
 

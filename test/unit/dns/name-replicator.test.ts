@@ -16,7 +16,7 @@ import type {
   GossipData,
   GossipSender,
   PartialGossipChannel,
-} from '../../../mesh/gossip-channel.ts';
+} from '../../../mesh/gossip/gossip-channel.ts';
 import { RecordStore } from '../../../mesh/records/record-store.ts';
 import { decodeSignedRecords } from '../../../mesh/records/signed-record.ts';
 import { entry as topologyEntry } from '../../support/topology.ts';

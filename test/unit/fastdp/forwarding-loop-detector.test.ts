@@ -5,7 +5,7 @@ import { LOOP_DETECTION_WINDOW_MS } from '../../../fastdp/forwarding-loop-detect
 import { checksumAdd, foldChecksum } from '../../../fastdp/packet/checksum.ts';
 import { writeU16 } from '../../../fastdp/packet/datagram-layout.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../mesh/transport/overlay-transport.ts';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
 import { ethernet, ipv4Packet, MAC_A, MAC_B, MAC_BROADCAST } from '../../sim/world/frames.ts';
 import { KEY } from '../../sim/world/two-planes.ts';

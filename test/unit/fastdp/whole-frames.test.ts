@@ -19,7 +19,7 @@ import {
 } from '../../../fastdp/packet/pieces.ts';
 import { TCP } from '../../../fastdp/packet/transport-protocol.ts';
 import { parseCidr } from '../../../lib/core/ip.ts';
-import type { DataCipher } from '../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../mesh/transport/overlay-transport.ts';
 import { DataPlaneNetwork, type DataPlaneNode, setRoutes } from '../../sim/world/data-planes.ts';
 import { type DataPlanePair, exchangeArp, KEY, NAME_A, pair } from '../../sim/world/two-planes.ts';
 import { fc } from '../../support/fast-check.ts';

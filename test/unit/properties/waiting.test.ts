@@ -415,7 +415,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
   },
   "the spread of a new host's links, routes and records": {
     covers: [
-      'mesh/peer/dialer.ts debounce',
+      'mesh/dial/dialer.ts debounce',
       'mesh/records/record-store.ts debounce',
       'mesh/topology/route-scheduler.ts debounce',
       'mesh/topology/topology.ts debounce',

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RESEQUENCER_BYTES, WINDOW_DATAGRAMS } from '../../../../fastdp/inbound/resequencer.ts';
 import { MAX_WAIT_MS } from '../../../../fastdp/link/reorder-detector.ts';
-import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../../mesh/transport/overlay-transport.ts';
 import { exchangeArp, pair, udp } from '../../../sim/world/two-planes.ts';
 import { fc } from '../../../support/fast-check.ts';
 

@@ -13,7 +13,7 @@ import type { DataPlaneThreadOptions } from '../../../../fastdp/io/thread-messag
 import type { Family } from '../../../../lib/core/ip.ts';
 import { silentLogger } from '../../../../lib/core/log.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import type { DataCipher, TransportEvent } from '../../../../mesh/overlay-transport.ts';
+import type { DataCipher, TransportEvent } from '../../../../mesh/transport/overlay-transport.ts';
 import { generousTimeoutMs } from '../../../support/wait.ts';
 import { addNetns, addVethPair, type TestNetns } from '../../lib/sys/netns-lab.ts';
 

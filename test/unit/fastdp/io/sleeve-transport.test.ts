@@ -18,7 +18,7 @@ import { silentLogger } from '../../../../lib/core/log.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { withNetns } from '../../../../lib/sys/netns.ts';
 import { UdpSocketPair } from '../../../../lib/sys/udp/udp-socket-pair.ts';
-import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../../mesh/transport/overlay-transport.ts';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.ts';
 import { AGENT } from '../../../support/lab/workload.ts';
 import {

@@ -20,7 +20,7 @@ import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   TransportConnectionParams,
   TransportEvent,
-} from '../../../../mesh/overlay-transport.ts';
+} from '../../../../mesh/transport/overlay-transport.ts';
 
 const A = 1 as PeerName;
 const B = 2 as PeerName;

@@ -15,7 +15,7 @@ import {
 import { ReachabilityFrame } from '../../../../fastdp/link/reachability-monitor.ts';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import { SocketAddress } from '../../../../lib/core/socket-address.ts';
-import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../../mesh/transport/overlay-transport.ts';
 import { UID } from '../../../sim/world/data-planes.ts';
 
 const HIGH = Number(UID >> 32n);

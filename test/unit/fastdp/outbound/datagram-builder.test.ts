@@ -11,7 +11,7 @@ import { Link } from '../../../../fastdp/link/link.ts';
 import { OutboundDatagramBuilder } from '../../../../fastdp/outbound/datagram-builder.ts';
 import { forEachEncapsulatedFrame } from '../../../../fastdp/packet/datagram-layout.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import type { DataCipher } from '../../../../mesh/overlay-transport.ts';
+import type { DataCipher } from '../../../../mesh/transport/overlay-transport.ts';
 import { aead, FakeDatagrams, plainSecretbox, UID } from '../../../sim/world/data-planes.ts';
 import { ALL_CIPHERS } from '../../../sim/world/two-planes.ts';
 import { fc } from '../../../support/fast-check.ts';

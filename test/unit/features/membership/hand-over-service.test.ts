@@ -5,7 +5,7 @@ import { findHandOverObstacle } from '../../../../features/membership/hand-over-
 import { HandOverService } from '../../../../features/membership/hand-over-service.ts';
 import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.ts';
 import { computeHostId } from '../../../../lib/core/crypto/host-key.ts';
-import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.ts';
+import type { PartialGossipChannel } from '../../../../mesh/gossip/gossip-channel.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';

@@ -28,7 +28,7 @@ import {
 import { silentLogger } from '../../../../lib/core/log.ts';
 import { type PeerName, peerNameFromNumber } from '../../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
-import type { PartialGossipChannel } from '../../../../mesh/gossip-channel.ts';
+import type { PartialGossipChannel } from '../../../../mesh/gossip/gossip-channel.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
 import { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import {

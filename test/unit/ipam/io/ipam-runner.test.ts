@@ -19,7 +19,7 @@ import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../../lib/core/problem.ts';
 import { formatProblem } from '../../../../lib/core/problem.ts';
 import { explainLocalMemberStatus } from '../../../../lib/health/connection-problems.ts';
-import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 import { nextIp } from '../../../support/next-ip.ts';
 import { waitFor } from '../../../support/wait.ts';
 import { ScriptedAllocator } from './scripted-machine.ts';

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { PersistedStateGossipChannel } from '../../../../ipam/io/persisted-state-gossip.ts';
 import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
-import type { GossipChannel, GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipChannel, GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 
 const decoded = (data: GossipData | null | undefined): string[] =>
   [...(data?.encode() ?? [])].map((payload) => decodeUtf8(payload));

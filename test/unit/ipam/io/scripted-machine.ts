@@ -17,7 +17,7 @@ import type {
 import { RequestError } from '../../../../lib/core/errors.ts';
 import type { Ipv4, NumericIpv4Cidr } from '../../../../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 
 /** Gossip data that encodes the allocator's state at the time it is sent. */
 class State implements GossipData {

@@ -17,7 +17,7 @@ import type {
   GossipChannel,
   GossipData,
   PartialGossipChannel,
-} from '../../../../mesh/gossip-channel.ts';
+} from '../../../../mesh/gossip/gossip-channel.ts';
 import { forSeeds, SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 /**

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { Gossip } from '../../../../mesh/gossip/gossip.ts';
-import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 
 const [SOURCE, OTHER, LEGACY] = [2, 3, 4] as [PeerName, PeerName, PeerName];
 const payload = Uint8Array.of(1);

@@ -20,6 +20,7 @@ import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
 import { silentLogger } from '../../../../lib/core/log.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../lib/sys/socket-options.ts';
+import type { DialAction } from '../../../../mesh/dial/dialer.ts';
 import { listAdvertisedAddresses } from '../../../../mesh/io/advertised-addresses.ts';
 import { MeshRunner } from '../../../../mesh/io/mesh-runner.ts';
 import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.ts';
@@ -30,8 +31,10 @@ import {
   TcpTransport,
 } from '../../../../mesh/io/tcp-transport.ts';
 import type { Mesh } from '../../../../mesh/mesh.ts';
-import type { OverlayTransport, TransportEvent } from '../../../../mesh/overlay-transport.ts';
-import type { DialAction } from '../../../../mesh/peer/dialer.ts';
+import type {
+  OverlayTransport,
+  TransportEvent,
+} from '../../../../mesh/transport/overlay-transport.ts';
 import { type NewMeshOptions, newMesh } from '../../../sim/world/new-mesh.ts';
 import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 import { SimChannel, WordSetGossip } from '../../../sim/world/sim-channel.ts';

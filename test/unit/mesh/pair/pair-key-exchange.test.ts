@@ -7,13 +7,13 @@ import { test } from 'node:test';
 import { HOST_KEY_BYTES, HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import { NoiseHandshake } from '../../../../lib/core/crypto/noise.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import type { PairKey } from '../../../../mesh/overlay-transport.ts';
 import type { NatCandidate } from '../../../../mesh/pair/nat-candidates.ts';
 import {
   PairKeyExchange,
   type PairKeyExchangeResult,
 } from '../../../../mesh/pair/pair-key-exchange.ts';
 import { CHACHA, CIPHERS, type Cipher } from '../../../../mesh/peer/negotiate-cipher.ts';
+import type { PairKey } from '../../../../mesh/transport/overlay-transport.ts';
 import { SeededRandom } from '../../../sim/world/seeded-random.ts';
 
 const A = 0x8200_0000_0001 as PeerName;

@@ -9,7 +9,7 @@ import { decodeUtf8, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { HostKey } from '../../../../lib/core/crypto/host-key.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import { type PeerName, parsePeerName } from '../../../../lib/core/peer-name.ts';
-import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 import { PeerPresenceTracker } from '../../../../mesh/records/peer-presence-tracker.ts';
 import { RecordStore } from '../../../../mesh/records/record-store.ts';
 import {

@@ -10,7 +10,7 @@ import {
 import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../../../../lib/api/probe-endpoints.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/overlay-transport.ts';
+import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/transport/overlay-transport.ts';
 import { DeliveryChecker, MAX_CHECK_MS } from '../../../../router/delivery/delivery-checker.ts';
 import {
   buildProbe,

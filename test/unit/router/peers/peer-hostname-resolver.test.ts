@@ -4,7 +4,7 @@ import { mock, test } from 'node:test';
 import { systemClock } from '../../../../lib/core/clock.ts';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import { silentLogger } from '../../../../lib/core/log.ts';
-import type { ResolvedTarget } from '../../../../mesh/peer/configured-peers.ts';
+import type { ResolvedTarget } from '../../../../mesh/dial/configured-peers.ts';
 import { PeerHostnameResolver } from '../../../../router/peers/peer-hostname-resolver.ts';
 
 /** Lets pending promises settle without advancing the clock. */

@@ -1,7 +1,7 @@
 /** Tests how long startup waits for the first peer connections. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.ts';
+import type { ConnectionStatus } from '../../../../mesh/status/mesh-status-types.ts';
 import { waitForInitialConnections } from '../../../../router/peers/peer-connection-service.ts';
 
 function meshIn(states: readonly ConnectionStatus['state'][]) {

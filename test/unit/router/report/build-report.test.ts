@@ -8,7 +8,7 @@ import { fixByCommand } from '../../../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
 import type { LinkStatus } from '../../../../lib/core/protocol-status.ts';
 import { stringifyReportJson } from '../../../../lib/core/report-json.ts';
-import type { ConnectionStatus } from '../../../../mesh/mesh-status-types.ts';
+import type { ConnectionStatus } from '../../../../mesh/status/mesh-status-types.ts';
 import { findDataPlaneProblems } from '../../../../router/data-plane/health-warnings.ts';
 import { buildReport } from '../../../../router/report/build-report.ts';
 import { renderStatus, statusViewRenderers } from '../../../../router/report/status-views.ts';

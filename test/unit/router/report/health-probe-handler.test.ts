@@ -7,7 +7,7 @@ import type {
   ConnectionStatus,
   PeerStatus,
   ReportedConnectionState,
-} from '../../../../mesh/mesh-status-types.ts';
+} from '../../../../mesh/status/mesh-status-types.ts';
 import type { HealthSources } from '../../../../router/report/health-probe-handler.ts';
 import { HealthProbeHandler } from '../../../../router/report/health-probe-handler.ts';
 import { fake, testContext } from '../../../support/context.ts';

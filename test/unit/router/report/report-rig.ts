@@ -4,7 +4,7 @@ import { parseMac } from '../../../../lib/core/mac.ts';
 import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import { OPERATION_FAILED } from '../../../../lib/core/problems.ts';
 import type { DataPlaneStatus } from '../../../../lib/core/protocol-status.ts';
-import type { ConnectionStatus, MeshStatus } from '../../../../mesh/mesh-status-types.ts';
+import type { ConnectionStatus, MeshStatus } from '../../../../mesh/status/mesh-status-types.ts';
 import { registerDataPlaneMetrics } from '../../../../router/data-plane/metrics.ts';
 import { registerPeerMetrics } from '../../../../router/peers/metrics.ts';
 import { buildReport, type ReportInput } from '../../../../router/report/build-report.ts';

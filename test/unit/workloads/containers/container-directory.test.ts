@@ -7,7 +7,7 @@ import type { DnsNameEntry } from '../../../../dns/name-entry.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
-import type { GossipData } from '../../../../mesh/gossip-channel.ts';
+import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.ts';
 import { RecordStore } from '../../../../mesh/records/record-store.ts';
 import { decodeSignedRecords, HOST_RECORD_TYPE } from '../../../../mesh/records/signed-record.ts';

@@ -3,13 +3,13 @@
  * to TCP is in data-links.ts.
  * Source: spec/protocol.md 9.8.
  */
-import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
-import type { Problem } from '../lib/core/problem.ts';
-import type { MeshOptions } from './mesh-types.ts';
-import type { AdmittedSession, SessionTable } from './peer/session-table.ts';
-import { FORCE_TCP_INEFFECTIVE } from './problems.ts';
+import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { MeshOptions } from '../mesh-types.ts';
+import type { AdmittedSession, SessionTable } from '../peer/session-table.ts';
+import { FORCE_TCP_INEFFECTIVE } from '../problems.ts';
+import type { PeerTable } from '../topology/peer-table.ts';
 import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.ts';
-import type { PeerTable } from './topology/peer-table.ts';
 
 /** The entry that matches every peer. */
 const ALL = 'all';

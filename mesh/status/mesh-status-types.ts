@@ -4,11 +4,11 @@
  * is computed lazily.
  */
 
-import type { PeerName } from '../lib/core/peer-name.ts';
-import type { Problem } from '../lib/core/problem.ts';
-import type { TransportAttributes } from './overlay-transport.ts';
-import type { HolePunchFailure } from './pair/hole-punch-manager.ts';
-import type { PeerIdentity } from './topology/peer-entry.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { Problem } from '../../lib/core/problem.ts';
+import type { HolePunchFailure } from '../pair/hole-punch-manager.ts';
+import type { PeerIdentity } from '../topology/peer-entry.ts';
+import type { TransportAttributes } from '../transport/overlay-transport.ts';
 
 export interface PeerConnectionStatus {
   readonly peer: PeerName;

@@ -7,23 +7,23 @@
  *               ▲  └─ held ─┐
  *               └───────────┘
  */
-import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../lib/core/ip.ts';
-import type { PeerName } from '../lib/core/peer-name.ts';
-import { CONTROL_TAG } from './control-message.ts';
+import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { MeshOptions } from '../mesh-types.ts';
+import { type HostEndpoints, isPublicIpv4 } from '../pair/host-endpoints.ts';
+import { createLocalCloseReason } from '../peer/close-reasons.ts';
+import { CONTROL_TAG } from '../peer/control-message.ts';
+import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
+import { type AdmittedSession, isAdmitted, type Session } from '../peer/session-table.ts';
+import type { LinkAvoidance } from '../topology/link-avoidance.ts';
 import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.ts';
-import type { MeshOptions } from './mesh-types.ts';
 import {
   type DataCipher,
   DEFAULT_TRANSPORT_NAME,
   LAST_RESORT_COST_MS,
   type LinkCost,
 } from './overlay-transport.ts';
-import { type HostEndpoints, isPublicIpv4 } from './pair/host-endpoints.ts';
-import { createLocalCloseReason } from './peer/close-reasons.ts';
-import { type AdmittedSession, isAdmitted, type Session } from './peer/session-table.ts';
-import type { SessionLifecycle } from './session-lifecycle.ts';
 import { TcpFallbackQueues } from './tcp-fallback-queues.ts';
-import type { LinkAvoidance } from './topology/link-avoidance.ts';
 import type {
   TransportPeerEvent,
   TransportSelector,

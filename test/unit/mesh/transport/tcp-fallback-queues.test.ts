@@ -1,8 +1,11 @@
 /** Tests the limits and the scheduling of the queues for datagrams over TCP sessions. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { MAX_SESSION_QUEUE_BYTES } from '../../../mesh/overlay-transport.ts';
-import { MAX_TOTAL_QUEUE_BYTES, TcpFallbackQueues } from '../../../mesh/tcp-fallback-queues.ts';
+import { MAX_SESSION_QUEUE_BYTES } from '../../../../mesh/transport/overlay-transport.ts';
+import {
+  MAX_TOTAL_QUEUE_BYTES,
+  TcpFallbackQueues,
+} from '../../../../mesh/transport/tcp-fallback-queues.ts';
 
 const DATAGRAM = new Uint8Array(60_000);
 

@@ -1,18 +1,18 @@
 /** Tests encoding and decoding of control messages against Weave Net 2 test vectors. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { concatBytes } from '../../../lib/core/bytes.ts';
-import { DecodeError } from '../../../lib/core/errors.ts';
-import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
+import { concatBytes } from '../../../../lib/core/bytes.ts';
+import { DecodeError } from '../../../../lib/core/errors.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-} from '../../../mesh/control-message.ts';
-import { fc } from '../../support/fast-check.ts';
-import { loadVectors } from '../../support/vectors.ts';
+} from '../../../../mesh/peer/control-message.ts';
+import { fc } from '../../../support/fast-check.ts';
+import { loadVectors } from '../../../support/vectors.ts';
 
 interface Case {
   name: string;

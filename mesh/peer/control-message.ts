@@ -7,9 +7,9 @@
  * functions handle the payload only. `Connection.send(tag, payload)` adds the tag.
  * Source: spec/weave-net-2/wire-protocol.md 3.8, 5.2, 9.4.
  */
-import { concatBytes } from '../lib/core/bytes.ts';
-import { GobDecoder, GobEncoder, gob } from '../lib/core/gob/index.ts';
-import type { PeerName } from '../lib/core/peer-name.ts';
+import { concatBytes } from '../../lib/core/bytes.ts';
+import { GobDecoder, GobEncoder, gob } from '../../lib/core/gob/index.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 export const CONTROL_TAG = {
   heartbeat: 0,

@@ -33,11 +33,14 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import { normalizeTargetAddress } from '../../lib/core/peer-target-address.ts';
 import type { Random } from '../../lib/core/random.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import {
+  CLOSE_CODE_CONNECTED_TO_SELF,
+  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+} from '../peer/close-reasons.ts';
 import type { PeerPresence } from '../records/peer-presence-tracker.ts';
 import { isValidRemote, toDiallableAddress } from '../topology/link-address.ts';
 import type { LinkSelection } from '../topology/link-selector.ts';
 import type { PeerLink } from '../topology/peer-entry.ts';
-import { CLOSE_CODE_CONNECTED_TO_SELF, CLOSE_CODE_LEGACY_PEER_OVER_IPV6 } from './close-reasons.ts';
 import {
   type ConfiguredPeer,
   ConfiguredPeers,

@@ -1,8 +1,11 @@
 /** Tests which dial targets the mesh status lists. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { buildMeshStatus, type MeshStatusSources } from '../../../mesh/build-mesh-status.ts';
-import type { MeshOptions } from '../../../mesh/mesh-types.ts';
+import type { MeshOptions } from '../../../../mesh/mesh-types.ts';
+import {
+  buildMeshStatus,
+  type MeshStatusSources,
+} from '../../../../mesh/status/build-mesh-status.ts';
 
 /** Returns the listed connection states after a failed dial of a reachable peer's IPv6 address. */
 function statesAfter(code: string, direct: boolean): string[] {

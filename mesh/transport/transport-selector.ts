@@ -9,11 +9,11 @@
  *
  * Transports may report events synchronously or later. `pollAction` returns the results.
  */
-import type { Endpoint } from '../lib/core/ip.ts';
-import { MAX_DATAGRAM_BYTES } from '../lib/core/limits.ts';
-import type { PeerName } from '../lib/core/peer-name.ts';
-import { TokenBucket } from '../lib/core/rate-limits.ts';
-import { decodeOverlayControl, encodeOverlayControl } from './control-message.ts';
+import type { Endpoint } from '../../lib/core/ip.ts';
+import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
+import { TokenBucket } from '../../lib/core/rate-limits.ts';
+import { decodeOverlayControl, encodeOverlayControl } from '../peer/control-message.ts';
 import type {
   ForwardingTables,
   OverlayTransport,

@@ -3,7 +3,7 @@
  * Components such as IPAM and DNS implement `GossipChannel` and are given a `GossipSender`.
  * Source: spec/weave-net-2/wire-protocol.md 5.
  */
-import type { PeerName } from '../lib/core/peer-name.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /**
  * State to be sent to a neighbour. It is encoded only when the connection is ready to send, so that

@@ -4,22 +4,22 @@ import { test } from 'node:test';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import {
-  CLOSE_CODE_CONNECTED_TO_SELF,
-  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
-} from '../../../../mesh/peer/close-reasons.ts';
-import {
   INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
-} from '../../../../mesh/peer/dial-target.ts';
+} from '../../../../mesh/dial/dial-target.ts';
 import {
   Dialer,
   type DialerMeshState,
   type DialerOptions,
   MAX_CONCURRENT_DISCOVERY_DIALS,
   MAX_DISCOVERED_TARGETS,
-} from '../../../../mesh/peer/dialer.ts';
-import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/peer/known-neighbours.ts';
+} from '../../../../mesh/dial/dialer.ts';
+import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/dial/known-neighbours.ts';
+import {
+  CLOSE_CODE_CONNECTED_TO_SELF,
+  CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+} from '../../../../mesh/peer/close-reasons.ts';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.ts';
 import type { LinkSelection } from '../../../../mesh/topology/link-selector.ts';
 import type { PeerEntry } from '../../../../mesh/topology/peer-entry.ts';

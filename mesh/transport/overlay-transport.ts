@@ -4,8 +4,8 @@
  * data path may run on another thread. Methods never throw or block, and results arrive as
  * `TransportEvent`s.
  */
-import type { Endpoint } from '../lib/core/ip.ts';
-import type { PeerName } from '../lib/core/peer-name.ts';
+import type { Endpoint } from '../../lib/core/ip.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 
 /** The overlay transport to use with a peer whose handshake lists no transports. */
 export const DEFAULT_TRANSPORT_NAME = 'sleeve';

@@ -1,9 +1,20 @@
 /** Builds the mesh status for `weave status`, `weave report` and metrics. */
-import { formatDuration } from '../lib/core/duration.ts';
-import { formatCidr } from '../lib/core/ip.ts';
-import { type PeerName, UNKNOWN_PEER } from '../lib/core/peer-name.ts';
-import type { ForcedTcpList } from './forced-tcp.ts';
-import type { Gossip } from './gossip/gossip.ts';
+import { formatDuration } from '../../lib/core/duration.ts';
+import { formatCidr } from '../../lib/core/ip.ts';
+import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
+import type { Dialer, DialTargetStatus } from '../dial/dialer.ts';
+import type { Gossip } from '../gossip/gossip.ts';
+import type { MeshOptions } from '../mesh-types.ts';
+import { selectProtocolVersionRange } from '../peer/handshake.ts';
+import type { RefusedConnection } from '../peer/refused-connection-log.ts';
+import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
+import type { AdmittedSession } from '../peer/session-table.ts';
+import type { PeerPresenceTracker } from '../records/peer-presence-tracker.ts';
+import { formatLinkAddress, isPunchedLink } from '../topology/link-address.ts';
+import type { PeerEntry, PeerTable } from '../topology/peer-table.ts';
+import type { Topology } from '../topology/topology.ts';
+import type { ForcedTcpList } from '../transport/forced-tcp.ts';
+import type { TransportSelector } from '../transport/transport-selector.ts';
 import type { MeshCounters } from './mesh-counters.ts';
 import type {
   ConnectionStatus,
@@ -12,17 +23,6 @@ import type {
   PeerStatus,
   RouteStatus,
 } from './mesh-status-types.ts';
-import type { MeshOptions } from './mesh-types.ts';
-import type { Dialer, DialTargetStatus } from './peer/dialer.ts';
-import { selectProtocolVersionRange } from './peer/handshake.ts';
-import type { RefusedConnection } from './peer/refused-connection-log.ts';
-import type { AdmittedSession } from './peer/session-table.ts';
-import type { PeerPresenceTracker } from './records/peer-presence-tracker.ts';
-import type { SessionLifecycle } from './session-lifecycle.ts';
-import { formatLinkAddress, isPunchedLink } from './topology/link-address.ts';
-import type { PeerEntry, PeerTable } from './topology/peer-table.ts';
-import type { Topology } from './topology/topology.ts';
-import type { TransportSelector } from './transport-selector.ts';
 
 /**
  * The mesh components from which the status is built, and the current monotonic and wall-clock

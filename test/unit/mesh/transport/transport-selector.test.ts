@@ -4,19 +4,19 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { PeerName } from '../../../lib/core/peer-name.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type {
   OverlayTransport,
   TransportConnectionParams,
   TransportEvent,
-} from '../../../mesh/overlay-transport.ts';
+} from '../../../../mesh/transport/overlay-transport.ts';
 import {
   findSharedTransports,
   MAX_OVERLAY_CONTROL_MESSAGE_BYTES,
   OVERLAY_CONTROL_MESSAGE_BURST,
   TransportSelector,
   type TransportSelectorAction,
-} from '../../../mesh/transport-selector.ts';
+} from '../../../../mesh/transport/transport-selector.ts';
 
 class Recorder implements OverlayTransport {
   onEvent: (event: TransportEvent) => void = () => {};
