@@ -33,12 +33,7 @@ export const createGatewayRoutes = (
   createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose(rules) }), {
     mayBlock: true,
   }),
-  createPostRoute(LanRouteEndpoints.change, routeRequest, async (request) => {
-    const reply = lans.change(request);
-    // The exit node's tables exempt the routed networks.
-    await exitNode.check();
-    return reply;
-  }),
+  createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => lans.change(request)),
   createPostRoute(ExitNodeEndpoints.use, useRequest, ({ host }) => exitNode.use(host)),
   createGetRoute(ExitNodeEndpoints.check, async () => ({ checks: await exitNode.diagnose() }), {
     mayBlock: true,

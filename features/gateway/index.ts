@@ -13,8 +13,9 @@ export { createGatewayRoutes } from './http-routes.ts';
 export async function startGateway(context: GatewayContext) {
   const scope = context.scope.createChild('gateway');
   const lans = new LanRouteService({ ...context, scope });
-  const exitNode = new ExitNodeService({ ...context, scope });
-  await exitNode.check();
+  const exitNode = new ExitNodeService({ ...context, scope }, lans.installedRoutes);
+  // Internet traffic must be blocked or diverted before the mesh starts. A failure is retried.
+  await exitNode.plan.commit().catch(() => {});
   const events = new OfferEventTracker(context);
   context.register({
     report: () => {

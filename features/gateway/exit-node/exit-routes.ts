@@ -23,7 +23,6 @@ import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
 import {
   EXIT_DNS_ROUTING_TABLE,
   EXIT_ROUTING_TABLE,
-  LAN_ROUTING_TABLE,
   NFT_TABLE,
 } from '../../../lib/api/host-resource-names.ts';
 import { isDockerBridge } from '../../../lib/core/containers.ts';
@@ -48,14 +47,11 @@ const PREROUTING = 0;
 /** Builds the description of the exit's traffic from the host's interfaces and LAN routes. */
 export function readExitPlan(
   { config, host, hostDeps }: GatewayContext,
-  {
-    via,
-    exitAddresses,
-    listeningPorts,
-  }: Pick<ExitPlan, 'via' | 'exitAddresses' | 'listeningPorts'>,
+  lanRoutes: readonly KernelRouteEntry[],
+  exit: Pick<ExitPlan, 'via' | 'exitAddresses' | 'listeningPorts'>,
 ): ExitPlan {
   const { ip, netns, sysctl, hasIpv6 } = hostDeps;
-  const links = ip.links(netns.host);
+  const links = ip.links(netns.host, 'paths');
   const bridge = links.find(({ name }) => name === config.bridge);
   const index = bridge?.up === true ? bridge.index : 0;
   const inside = links.filter(
@@ -63,19 +59,17 @@ export function readExitPlan(
   );
   const subnetsOf = (some: typeof links): Cidr[] =>
     some.flatMap(({ addresses }) => addresses.map(networkOf));
-  const lans = withNetlink(netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
   const ephemeralPorts = sysctl.read(netns.host, 'net/ipv4/ip_local_port_range') ?? '1024';
   return {
-    via: index === 0 ? null : via,
+    ...exit,
+    via: index === 0 ? null : exit.via,
     families: hasIpv6 ? [4, 6] : [4],
     bridge: { name: config.bridge, index, mac: bridge?.mac ?? '00:00:00:00:00:00' },
     internalNetworks: subnetsOf(inside).filter(({ address }) => !address.startsWith('fe80:')),
     attachedNetworks: subnetsOf(links.filter((link) => !inside.includes(link))),
-    routedNetworks: lans
+    routedNetworks: lanRoutes
       .filter(({ interfaceIndex }) => interfaceIndex === index)
       .map(({ destination }) => destination),
-    exitAddresses,
-    listeningPorts,
     meshPort: config.port,
     peerEndpoints: host.routes.peerEndpoints,
     routerUid: process.geteuid?.() ?? 0,

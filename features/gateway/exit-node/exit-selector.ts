@@ -1,6 +1,8 @@
-/** Decides whether the chosen exit node may be used. This file performs no I/O. */
+/** Decides whether the chosen exit node may be used. */
 
 import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
+import type { Clock } from '../../../lib/core/clock.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.ts';
 import { sh } from '../../../lib/core/shell.ts';
 
@@ -79,43 +81,39 @@ export function adviseOnBlock(
   return [repair, change, block === BLOCKS.unreachable ? [] : unblock].flat().join('; or ');
 }
 
-export class ExitSelector {
+/** Decides from the present alone, without a grace period. */
+export function decideExit(observation: ExitNodeObservation): ExitDecision {
+  const { isSameHost, hasLeft, offeredAddresses, overlayCidrs } = observation;
+  if (!isSameHost) return BLOCKS.replaced;
+  if (hasLeft) return BLOCKS.left;
+  if (offeredAddresses === null) return BLOCKS.unreachable;
+  if (offeredAddresses.length === 0) return BLOCKS.withdrawn;
+  const via = offeredAddresses.find(
+    (address) =>
+      overlayCidrs.some((cidr) => cidrContains(cidr, address)) &&
+      overlayCidrs.every((cidr) => cidr.address !== address),
+  );
+  return via === undefined ? BLOCKS.otherSubnet : { via };
+}
+
+/** Keeps the next hop for `EXIT_GRACE_MS` after the exit node has become unreachable. */
+export class ExitGracePeriod {
   #via: Ip | null;
-  #lastSeenAtMs: number;
+  /** Null until the exit node is unreachable. */
+  #endsAtMs: number | null = null;
 
-  /**
-   * @param via The exit node address in the routes left by the previous router process, or null if
-   *   there are no such routes.
-   */
-  constructor(via: Ip | null, nowMs: number) {
+  /** @param via The next hop in the routes that the previous router left, if there are any. */
+  constructor(via: Ip | null) {
     this.#via = via;
-    this.#lastSeenAtMs = nowMs;
   }
 
-  decide(
-    { isSameHost, hasLeft, offeredAddresses, overlayCidrs }: ExitNodeObservation,
-    nowMs: number,
-  ): ExitDecision {
-    if (!isSameHost) return this.#block(BLOCKS.replaced);
-    if (hasLeft) return this.#block(BLOCKS.left);
-    if (offeredAddresses === null) {
-      const via = nowMs - this.#lastSeenAtMs < EXIT_GRACE_MS ? this.#via : null;
-      return via === null ? this.#block(BLOCKS.unreachable) : { via };
+  /** Call this for every new decision. The end of the period is a fact. */
+  apply(decision: ExitDecision, clock: Clock): ExitDecision {
+    if (decision !== BLOCKS.unreachable) {
+      [this.#via, this.#endsAtMs] = [decision.via, null];
+      return decision;
     }
-    if (offeredAddresses.length === 0) return this.#block(BLOCKS.withdrawn);
-    const via = offeredAddresses.find(
-      (address) =>
-        overlayCidrs.some((cidr) => cidrContains(cidr, address)) &&
-        overlayCidrs.every((cidr) => cidr.address !== address),
-    );
-    if (via === undefined) return this.#block(BLOCKS.otherSubnet);
-    this.#via = via;
-    this.#lastSeenAtMs = nowMs;
-    return { via };
-  }
-
-  #block(block: ExitBlockedDecision): ExitDecision {
-    this.#via = null;
-    return block;
+    this.#endsAtMs ??= clock.nowMs() + EXIT_GRACE_MS;
+    return this.#via === null || hasPassed(clock, this.#endsAtMs) ? decision : { via: this.#via };
   }
 }

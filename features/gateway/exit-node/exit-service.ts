@@ -1,29 +1,27 @@
-/**
- * Implements `weave route use`, which selects an exit node for this host. Also advertises this host
- * to its peers if it is an exit node itself.
- */
+/** Implements `weave route use`, which selects an exit node for this host. */
 
 import { existsSync, rmSync } from 'node:fs';
 import { ROUTER_DNS_DSCP, TABLES } from '../../../host/firewall/layout.ts';
-import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { type ExitNodeReply, NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { StateFileName } from '../../../lib/api/host-resource-names.ts';
 import type { ExitNodeReport } from '../../../lib/api/status-report.ts';
 import { errorText, RequestError } from '../../../lib/core/errors.ts';
+import { derive, type Fact, OwnedFact, untracked } from '../../../lib/core/facts.ts';
 import { replaceFile } from '../../../lib/core/io/replace-file.ts';
-import { cidrContains, type Ip, isIpv6, parseIp } from '../../../lib/core/ip.ts';
+import { type Ip, parseIp } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { createPassedCheck, formatProblem, type Problem } from '../../../lib/core/problem.ts';
 import { SerialQueue } from '../../../lib/core/promises.ts';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
+import type { KernelRouteEntry } from '../../../lib/sys/netlink/route-messages.ts';
 import { openDscpUdpSocket } from '../../../lib/sys/socket-options.ts';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.ts';
 import { EXIT_NODE_BLOCKED, ROUTE_OVERRULED, ROUTE_UNREACHABLE } from '../problems.ts';
-import { decodeExitRecord, encodeExitRecord } from '../route-record.ts';
 import type { ExitNodeChoice } from '../state.ts';
-import { EXIT_NODE_BYPASS_NETWORKS, type ExitPlan } from './exit-nft-tables.ts';
+import type { ExitPlan } from './exit-nft-tables.ts';
+import { type ExitOffers, exchangeExitOffers } from './exit-offers.ts';
 import {
   findStrictUplinks,
   planExitTraffic,
@@ -32,7 +30,7 @@ import {
   readListeningPorts,
   renderBootScript,
 } from './exit-routes.ts';
-import { adviseOnBlock, type ExitDecision, ExitSelector } from './exit-selector.ts';
+import { adviseOnBlock, decideExit, type ExitDecision, ExitGracePeriod } from './exit-selector.ts';
 import { askResolver, lookUpOverUplink } from './uplink-dns-lookup.ts';
 
 const EXIT_SUBJECT = 'exit node';
@@ -43,69 +41,49 @@ const EXIT_SUBJECT = 'exit node';
 const PUBLIC_ADDRESS = parseIp('203.0.113.255');
 
 export class ExitNodeService {
+  /** The routes and nftables rules stay when the router stops, so that nothing bypasses them. */
+  readonly plan: ReconciledPlan<KernelPlan>;
   readonly #context: GatewayContext;
-  readonly #plan: FormerPlan<KernelPlan>;
+  readonly #lanRoutes: Fact<readonly KernelRouteEntry[]>;
   /** Keeps the marker file in step with the latest choice. */
   readonly #queue = new SerialQueue();
-  /** The addresses advertised by each exit node (including this host), keyed by peer name. */
-  readonly #offers = new Map<PeerName, readonly Ip[]>();
-  #selector: ExitSelector;
-  /**
-   * The latest decision on whether to forward or block Internet traffic, or null if this host uses
-   * no exit node.
-   */
-  #decision: ExitDecision | null = null;
-  /**
-   * The addresses that the selected exit node last advertised. They are cached here so that they
-   * remain available while the exit node restarts.
-   */
+  readonly #offers: ExitOffers;
+  /** Whether an exit node was in use, although the state file names none. */
+  readonly #isSettingLost = new OwnedFact(false);
+  /** Whether Internet traffic is forwarded or blocked, or null if this host uses no exit node. */
+  readonly #decision = derive(() => this.#decideOnChoice());
+  readonly #traffic = derive(() => this.#describeTraffic());
+  #gracePeriod: ExitGracePeriod;
+  /** The addresses that the chosen exit node last offered, which outlast its restart. */
   #exitAddresses: readonly Ip[] = [];
   /** The ports of the servers that were running when the rules were first planned. */
   #listeningPorts: readonly number[] | null = null;
-  #isBlocked = false;
-  /** The host's change count when its offer was built, or null if it offers nothing. */
-  #offeredAtChange: number | null = null;
 
-  constructor(context: GatewayContext) {
-    const { mesh, host, hostDeps, store, env, scope } = context;
+  constructor(context: GatewayContext, lanRoutes: Fact<readonly KernelRouteEntry[]>) {
+    const { host, hostDeps, store, env, scope } = context;
     this.#context = context;
-    mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
-      decode: decodeExitRecord,
-      onRecords: (peer, [addresses]) =>
-        addresses ? this.#offers.set(peer, addresses) : this.#offers.delete(peer),
-    });
+    this.#lanRoutes = lanRoutes;
+    this.#offers = exchangeExitOffers(context);
     const isChosen = store.state.exitNode !== null;
-    const via = isChosen ? readExitNextHop(hostDeps.netns.host) : null;
-    this.#selector = new ExitSelector(via, env.clock.nowMs());
-    // The routes and nftables rules stay when the router stops, so that nothing bypasses them.
-    this.#plan = addFormerPlanner(context, scope, {
+    this.#gracePeriod = new ExitGracePeriod(isChosen ? readExitNextHop(hostDeps.netns.host) : null);
+    this.#followPeerLookup();
+    this.plan = host.reconciler.add<KernelPlan>(scope, {
       name: EXIT_SUBJECT,
       what: 'the rules of the exit node, so Internet traffic may bypass it',
       tables: TABLES.exitNode.filter(({ family }) => family === 'ip' || hostDeps.hasIpv6),
       routing: 'exit',
-      follows: 'paths',
-      isReady: () => true,
-      watch: () => this.#updateDecision(),
-      plan: () => (this.#decision === null ? { tables: [] } : planExitTraffic(this.#readPlan())),
+      plan: () => (this.#traffic.value === null ? {} : planExitTraffic(this.#traffic.value)),
     });
-    const { state } = this.#plan;
+    const { state } = this.plan;
     // If the marker file or the nftables tables exist but no exit node is configured, the state
     // file has been lost. Block Internet traffic, so that it does not leak through the uplink.
     const hasTables = state.kind === 'inherited' && state.hasTables;
-    if (!isChosen && (hasTables || existsSync(this.#markerPath)))
-      this.#decision = { via: null, reason: 'the saved exit node setting was lost' };
+    this.#isSettingLost.value = !isChosen && (hasTables || existsSync(this.#markerPath));
     host.routes.onNewPeerEndpoint = () => {
-      if (this.#decision !== null && !scope.isStopping) host.routes.check();
+      if (this.#decision.value !== null && !scope.isStopping) host.routes.check();
     };
     env.health.watch(() => this.#findBlock());
-    env.health.watch(() => this.#decision && findStrictUplinks(hostDeps));
-  }
-
-  /** Updates this host's advertisement, routes and rules. A failure is reported and retried. */
-  async check(): Promise<void> {
-    if (this.#decision === null) this.#plan.poll();
-    else this.#plan.update();
-    await this.#plan.commit().catch(() => {});
+    env.health.watch(() => this.#decision.value && findStrictUplinks(hostDeps));
   }
 
   /**
@@ -114,20 +92,19 @@ export class ExitNodeService {
    * @throws {RequestError} If the host cannot be used, or the kernel rejects the configuration.
    */
   use(host: string): Promise<ExitNodeReply> {
-    const { store, env, scope } = this.#context;
+    const { store, scope } = this.#context;
     return this.#queue.run('', async () => {
       if (scope.isStopping) throw refusal('the router is stopping');
       const exitNode = host === NO_EXIT_NODE ? null : this.#chooseExitNode(host);
       const before = store.state.exitNode;
       const changed = before?.peer !== exitNode?.peer || before?.keyId !== exitNode?.keyId;
-      store.update({ exitNode });
-      this.#decision = null;
-      if (changed) this.#selector = new ExitSelector(null, env.clock.nowMs());
+      if (changed) this.#gracePeriod = new ExitGracePeriod(null);
       if (exitNode === null) this.#listeningPorts = null;
-      this.#plan.update();
-      await this.#plan.commit().catch(() => {});
-      await this.#updateMarker(exitNode !== null);
-      const failure = this.#plan.problem;
+      store.update({ exitNode });
+      this.#isSettingLost.value = false;
+      await this.plan.commit().catch(() => {});
+      await this.#updateMarker();
+      const failure = this.plan.problem;
       if (failure !== null) throw new RequestError('exit-node-failed', formatProblem(failure), 500);
       const summary =
         this.#summariseWithLimits() ?? "Internet traffic uses this host's own connection";
@@ -140,9 +117,10 @@ export class ExitNodeService {
   }
 
   /** Creates or deletes the marker. deploy/weave-exit-block.service loads it at boot. */
-  async #updateMarker(isChosen: boolean): Promise<void> {
+  async #updateMarker(): Promise<void> {
     try {
-      if (isChosen) await replaceFile(this.#markerPath, renderBootScript(this.#readPlan()));
+      const traffic = this.#traffic.value;
+      if (traffic !== null) await replaceFile(this.#markerPath, renderBootScript(traffic));
       else rmSync(this.#markerPath, { force: true });
     } catch (error) {
       const text = `the choice is in effect, but could not be saved for the next boot: ${errorText(error)}; repair that, and repeat the command`;
@@ -166,9 +144,9 @@ export class ExitNodeService {
   async diagnose(): Promise<Problem[]> {
     const { config, hostDeps } = this.#context;
     const { ip, netns } = hostDeps;
-    const problem = this.#plan.problem ?? this.#findBlock();
+    const problem = this.plan.problem ?? this.#findBlock();
     if (problem !== null) return [problem];
-    const via = this.#decision?.via ?? null;
+    const via = this.#decision.value?.via ?? null;
     const summary = this.#summarise();
     if (via === null || summary === null) return [];
     if (ip.egressDevice(netns.host, PUBLIC_ADDRESS) !== config.bridge) {
@@ -207,12 +185,12 @@ export class ExitNodeService {
 
   #summarise(): string | null {
     const { exitNode } = this.#context.store.state;
-    const decision = this.#decision;
+    const decision = this.#decision.value;
     if (decision === null) return null;
     const nickname =
       exitNode && (this.#nicknameOf(parsePeerName(exitNode.peer)) ?? exitNode.nickname);
     const name = exitNode === null ? 'the exit node' : `exit node ${nickname} (${exitNode.peer})`;
-    const { state } = this.#plan;
+    const { state } = this.plan;
     if (state.kind === 'failed')
       return `Internet traffic may bypass ${name}, because its rules failed to apply: ${errorText(state.error)}`;
     return decision.via === null
@@ -220,36 +198,36 @@ export class ExitNodeService {
       : `Internet traffic goes through ${name}`;
   }
 
-  /** Follows the exit node and this host's own offer, and returns what the plan depends on. */
-  #updateDecision(): unknown {
-    const { store, host } = this.#context;
+  #decideOnChoice(): ExitDecision | null {
+    const { store, env } = this.#context;
     const { exitNode } = store.state;
-    this.#publishOffer();
-    if (exitNode !== null) {
-      this.#decision = this.#decide(exitNode, this.#selector);
-      this.#exitAddresses = this.#offers.get(parsePeerName(exitNode.peer)) ?? this.#exitAddresses;
-    }
-    this.#updatePeerLookup();
-    return this.#decision && [this.#decision.via, this.#exitAddresses, host.routes.peerEndpoints];
+    if (exitNode !== null) return this.#gracePeriod.apply(this.#decide(exitNode), env.clock);
+    const reason = 'the saved exit node setting was lost';
+    return this.#isSettingLost.value ? { via: null, reason } : null;
   }
 
-  #readPlan(): ExitPlan {
+  #describeTraffic(): ExitPlan | null {
+    const decision = this.#decision.value;
+    if (decision === null) return null;
+    const { exitNode } = this.#context.store.state;
+    const offered = exitNode && this.#offers.get(parsePeerName(exitNode.peer));
+    this.#exitAddresses = offered ?? this.#exitAddresses;
     this.#listeningPorts ??= readListeningPorts();
-    return readExitPlan(this.#context, {
-      via: this.#decision?.via ?? null,
+    return readExitPlan(this.#context, this.#lanRoutes.value, {
+      via: decision.via,
       exitAddresses: this.#exitAddresses,
       listeningPorts: this.#listeningPorts,
     });
   }
 
   #findBlock(): Problem | null {
-    const decision = this.#decision;
+    const decision = this.#decision.value;
     const summary = this.#summarise();
-    if (decision?.via !== null || summary === null || this.#plan.problem !== null) return null;
+    if (decision?.via !== null || summary === null || this.plan.problem !== null) return null;
     const { exitNode } = this.#context.store.state;
     const nameOf = (peer: PeerName): string => this.#nicknameOf(peer) || formatPeerName(peer);
     const usable = [...this.#offers.keys()].filter(
-      (peer) => this.#decide(this.#identifyPeer(peer), new ExitSelector(null, 0)).via !== null,
+      (peer) => this.#decide(this.#identifyPeer(peer)).via !== null,
     );
     const chosen = exitNode && nameOf(parsePeerName(exitNode.peer));
     const advice = adviseOnBlock(decision, chosen, usable.map(nameOf));
@@ -257,27 +235,29 @@ export class ExitNodeService {
   }
 
   /** Resolves peers' hostnames over the uplink while DNS queries are blocked. */
-  #updatePeerLookup(): void {
-    const { peers, hostDeps } = this.#context;
-    const isBlocked = this.#decision?.via === null;
-    if (isBlocked === this.#isBlocked) return;
-    this.#isBlocked = isBlocked;
-    peers.hostnameResolver.setPreferredLookup(
-      isBlocked ? (name) => lookUpOverUplink(name, hostDeps) : null,
-    );
+  #followPeerLookup(): void {
+    const { peers, hostDeps, env, scope } = this.#context;
+    const lookUp = (name: string) => lookUpOverUplink(name, hostDeps);
+    let wasBlocked = false;
+    const follower = env.scheduler.follow("the lookup of peers' hostnames", () => {
+      const isBlocked = this.#decision.value?.via === null;
+      if (isBlocked === wasBlocked) return;
+      wasBlocked = isBlocked;
+      untracked(() => peers.hostnameResolver.setPreferredLookup(isBlocked ? lookUp : null));
+    });
+    scope.add('peer lookup', () => follower.stop());
   }
 
-  #decide(choice: ExitNodeChoice, selector: ExitSelector): ExitDecision {
+  #decide(choice: ExitNodeChoice): ExitDecision {
     const reason = this.#localProblem();
     if (reason !== null) return { via: null, reason, repair: () => 'remove that cause' };
     const peer = parsePeerName(choice.peer);
-    const observation = {
+    return decideExit({
       isSameHost: this.#keyIdOf(peer) === choice.keyId,
       hasLeft: this.#context.mesh.hasLeftPermanently(peer),
       offeredAddresses: this.#offerOf(peer),
       overlayCidrs: listExposedCidrs(this.#context),
-    };
-    return selector.decide(observation, this.#context.env.clock.nowMs());
+    });
   }
 
   /** Returns the reason why this host cannot use any exit node, or null if it can. */
@@ -302,7 +282,7 @@ export class ExitNodeService {
       throw refuse("it is unreachable, or 'weave route add default' has not been run on it");
     }
     const choice = this.#identifyPeer(peer);
-    const decision = this.#decide(choice, new ExitSelector(null, 0));
+    const decision = this.#decide(choice);
     if (decision.via === null) throw refuse(decision.reason);
     return choice;
   }
@@ -311,33 +291,6 @@ export class ExitNodeService {
     const keyId = this.#keyIdOf(peer) ?? '';
     const nickname = this.#nicknameOf(peer) ?? '';
     return { peer: formatPeerName(peer), keyId, nickname };
-  }
-
-  #publishOffer(): void {
-    const { mesh, store, hostDeps, localPeer } = this.#context;
-    const hostChanges = store.state.isExitNode ? hostDeps.monitor.changeCount('paths') : null;
-    if (hostChanges === this.#offeredAtChange) return;
-    const addresses = store.state.isExitNode ? this.#ownAddresses() : [];
-    this.#offeredAtChange = hostChanges;
-    if (`${addresses}` === `${this.#offers.get(localPeer) ?? []}`) return;
-    this.#offers.set(localPeer, addresses);
-    mesh.records.publish(HOST_RECORD_TYPE.exitNode, 0, encodeExitRecord(addresses));
-  }
-
-  /** Returns this host's IPv4 overlay addresses, followed by its public IPv4 addresses. */
-  #ownAddresses(): Ip[] {
-    const { ip, netns } = this.#context.hostDeps;
-    const overlay = listExposedCidrs(this.#context);
-    if (overlay.length === 0) return [];
-    const publicAddresses = ip
-      .links(netns.host)
-      .flatMap(({ addresses }) => addresses)
-      .filter(({ address }) => !isIpv6(address) && !address.startsWith('127.'))
-      .filter(
-        ({ address }) =>
-          !EXIT_NODE_BYPASS_NETWORKS.some((network) => cidrContains(network, address)),
-      );
-    return [...new Set([...overlay, ...publicAddresses].map(({ address }) => address))];
   }
 
   #offerOf(peer: PeerName): readonly Ip[] | null {

@@ -6,15 +6,18 @@
 import { isDeepStrictEqual } from 'node:util';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.ts';
 import { isDefaultRoute } from '../../../host/linux/link-state.ts';
+import { withNetlink } from '../../../host/linux/netns-manager.ts';
 import {
   EXIT_ROUTE,
   type LanRouteChangeReply,
   type LanRouteChangeRequest,
 } from '../../../lib/api/allow-and-route-endpoints.ts';
+import { LAN_ROUTING_TABLE } from '../../../lib/api/host-resource-names.ts';
 import { isDockerBridge } from '../../../lib/core/containers.ts';
-import { derive, OwnedFact } from '../../../lib/core/facts.ts';
+import { derive, type Fact, OwnedFact } from '../../../lib/core/facts.ts';
 import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
+import type { KernelRouteEntry } from '../../../lib/sys/netlink/route-messages.ts';
 import { type GatewayContext, listExposedCidrs, refusal } from '../context.ts';
 import { MAX_OFFERS, parseRoutedNetwork } from '../route-record.ts';
 import { findLanLink, findOfferObstacle, type HostSnapshot, NO_ADDRESS } from './offer-plan.ts';
@@ -34,6 +37,8 @@ export interface PingRules {
 
 export class LanRouteService {
   readonly directory: RouteDirectory;
+  /** The routes to LANs that the kernel has. */
+  readonly installedRoutes: Fact<readonly KernelRouteEntry[]>;
   readonly #context: GatewayContext;
   readonly #prober: LanProber;
   readonly #offerProber: OfferProber;
@@ -54,7 +59,7 @@ export class LanRouteService {
     facts.routedLans.provide(() => this.plan.routedNetworks);
     host.facts.lans.provide(() => this.plan.firewall);
     host.facts.forwardingDevices.provide(() => this.#listForwardingDevices());
-    host.reconciler.add(scope, {
+    const kernelPlan = host.reconciler.add(scope, {
       name: 'routes',
       what: 'the routes to LANs',
       routing: 'lan',
@@ -75,6 +80,11 @@ export class LanRouteService {
         // Other hosts may send traffic as soon as they have the record.
         return host.settleFirewall().then(() => this.directory.publish(record));
       },
+    });
+    this.installedRoutes = derive(() => {
+      // The plan's outcome precedes the kernel's event, and so makes a request wait for the readers.
+      void kernelPlan.state;
+      return withNetlink(hostDeps.netns.host, (netlink) => netlink.routes(4, LAN_ROUTING_TABLE));
     });
     const networks = derive(() => this.plan.workloadNetworks);
     followWorkloadRoutes(context, networks, this.plan.statuses.length > 0);

@@ -111,7 +111,6 @@ export class FakeRouter {
             directory: { list: () => [] },
             diagnose: async () => [],
           },
-          exitNode: { check: async () => {} },
         }),
         null,
       ),

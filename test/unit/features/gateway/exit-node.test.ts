@@ -3,13 +3,18 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
   adviseOnBlock,
+  decideExit,
   EXIT_GRACE_MS,
-  ExitSelector,
+  ExitGracePeriod,
+  type ExitNodeObservation,
 } from '../../../../features/gateway/exit-node/exit-selector.ts';
 import { askInTurn } from '../../../../features/gateway/exit-node/uplink-dns-lookup.ts';
 import { decodeExitRecord, encodeExitRecord } from '../../../../features/gateway/route-record.ts';
+import type { Clock } from '../../../../lib/core/clock.ts';
 import { DecodeError } from '../../../../lib/core/errors.ts';
+import { derive } from '../../../../lib/core/facts.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { fake } from '../../../support/context.ts';
 
 const VIA = parseIp('10.32.0.2');
 const PRESENT = {
@@ -20,12 +25,25 @@ const PRESENT = {
 };
 const ABSENT = { ...PRESENT, offeredAddresses: null };
 
+const viaAt = (grace: ExitGracePeriod, seen: ExitNodeObservation, nowMs: number) =>
+  grace.apply(decideExit(seen), fake<Clock>({ nowMs: () => nowMs })).via;
+
 test('the route through an unreachable exit node is kept only until the grace period expires', () => {
-  const selector = new ExitSelector(null, 0);
-  assert.equal(selector.decide(ABSENT, 0).via, null);
-  assert.equal(selector.decide(PRESENT, 1000).via, VIA);
-  assert.equal(selector.decide(ABSENT, 999 + EXIT_GRACE_MS).via, VIA);
-  assert.equal(selector.decide(ABSENT, 1000 + EXIT_GRACE_MS).via, null);
+  const grace = new ExitGracePeriod(null);
+  assert.equal(viaAt(grace, ABSENT, 0), null);
+  assert.equal(viaAt(grace, PRESENT, 1000), VIA);
+  assert.equal(viaAt(grace, ABSENT, 90_000), VIA);
+  assert.equal(viaAt(grace, ABSENT, 89_999 + EXIT_GRACE_MS), VIA);
+  assert.equal(viaAt(grace, ABSENT, 90_000 + EXIT_GRACE_MS), null);
+});
+
+test('the end of the grace period changes the decision without another event', (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  const [grace, clock] = [new ExitGracePeriod(VIA), fake<Clock>({ nowMs: () => Date.now() })];
+  const decision = derive(() => grace.apply(decideExit(ABSENT), clock));
+  assert.equal(decision.value.via, VIA);
+  t.mock.timers.tick(EXIT_GRACE_MS);
+  assert.equal(decision.value.via, null);
 });
 
 test('traffic is blocked immediately if the exit node changes its key, leaves, is withdrawn or has no usable address', () => {
@@ -36,16 +54,16 @@ test('traffic is blocked immediately if the exit node changes its key, leaves, i
     { offeredAddresses: [] },
     { offeredAddresses: unusable },
   ]) {
-    const selector = new ExitSelector(VIA, 0);
-    assert.equal(selector.decide(ABSENT, 1).via, VIA);
-    assert.equal(selector.decide({ ...PRESENT, ...change }, 2).via, null);
-    assert.equal(selector.decide(ABSENT, 3).via, null);
+    const grace = new ExitGracePeriod(VIA);
+    assert.equal(viaAt(grace, ABSENT, 1), VIA);
+    assert.equal(viaAt(grace, { ...PRESENT, ...change }, 2), null);
+    assert.equal(viaAt(grace, ABSENT, 3), null);
   }
 });
 
 test('giving up an exit node is advised if it has left, but not if it is only unreachable', () => {
   const advise = (hasLeft: boolean, usable: string[]): string => {
-    const decision = new ExitSelector(null, 0).decide({ ...ABSENT, hasLeft }, 0);
+    const decision = decideExit({ ...ABSENT, hasLeft });
     assert.ok(decision.via === null);
     return adviseOnBlock(decision, 'exit', usable);
   };

@@ -350,6 +350,7 @@ const exitNodes: Consumer = {
         host: { routes: {}, reconciler: IDLE_RECONCILER },
         hostDeps: { nft: { fingerprint: () => '' }, netns: {} },
       }),
+      { value: [] },
     );
     return { observe: () => service.report() };
   },
