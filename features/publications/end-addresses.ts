@@ -2,11 +2,13 @@
 import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
 import type { DnsNameEntry } from '../../dns/name-entry.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
+import { derive, type Fact } from '../../lib/core/facts.ts';
 import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { isVmId } from '../../workloads/vms/vm-registry.ts';
 import type { ListContext, MemberContext } from './context.ts';
 import type { Publication, PublicationEnd } from './publication.ts';
+import type { PublicationList } from './publication-list.ts';
 
 /** `lookUpWithHidden` also finds a name without its grant, which only its own host accepts. */
 type LookUpMethod = 'lookUp' | 'lookUpWithHidden';
@@ -52,27 +54,30 @@ export const identifyEnd = ({ host, workload = '' }: PublicationEnd): string =>
 export class EndAddresses {
   readonly #context: MemberContext;
   /** The IPv4 addresses of the current publications' ends. */
-  #addresses: ReadonlyMap<string, Ip> = new Map();
+  readonly #addresses: Fact<ReadonlyMap<string, Ip>>;
 
-  constructor(context: MemberContext) {
+  constructor(context: MemberContext, publications: PublicationList) {
     this.#context = context;
+    let known: ReadonlyMap<string, Ip> = new Map();
+    this.#addresses = derive(() => (known = this.#locate(publications.list(), known)));
   }
 
   /**
-   * Reads the addresses again. A host's names disappear while it is unreachable, but its connections
-   * should outlast that. A stopped container's address is forgotten, because another can get it.
+   * A host's names disappear while it is unreachable, but its connections should outlast that. A
+   * stopped container's address is forgotten, because another can get it.
    */
-  update(publications: readonly Publication[]): void {
+  #locate(publications: readonly Publication[], known: ReadonlyMap<string, Ip>): Map<string, Ip> {
+    if (publications.length === 0) return new Map();
     const { mesh, localPeer } = this.#context;
     const hosts = mapHostAddresses(this.#context);
     const find = (end: PublicationEnd): Ip | null | undefined => {
-      const former = this.#addresses.get(identifyEnd(end));
+      const former = known.get(identifyEnd(end));
       if (end.workload === undefined) return hosts.get(end.host) ?? former;
       const isReachable = end.host === localPeer || mesh.canReach(end.host);
       return findWorkloadAddress(this.#context, end) ?? (isReachable ? null : former);
     };
     const ends = publications.flatMap(({ server, target }) => [server, target]);
-    this.#addresses = new Map(
+    return new Map(
       [...new Map(ends.map((end) => [identifyEnd(end), end]))].flatMap(([id, end]) => {
         const address = find(end);
         return address ? [[id, address] as const] : [];
@@ -82,7 +87,7 @@ export class EndAddresses {
 
   /** Returns null if the address is unknown, or if this host has no overlay in that family. */
   find(end: PublicationEnd, family: Family): Ip | null {
-    const ipv4 = this.#addresses.get(identifyEnd(end));
+    const ipv4 = this.#addresses.value.get(identifyEnd(end));
     if (ipv4 === undefined || family === 4) return ipv4 ?? null;
     return this.#context.hostDeps.ipv6Mapping.toIpv6(toHostCidr(ipv4))?.address ?? null;
   }

@@ -33,7 +33,9 @@ export interface FamilyPlan {
   readonly unservedPorts: readonly Ports[];
   /** The publications that lead to this host's own ports. */
   readonly received: readonly Publication[];
-  /** The ports of all such publications, even of those that lack this family. */
+  /** The publications that lead to this host's containers, if those have an address. */
+  readonly inWorkloads: readonly Served[];
+  /** This host's own published ports, even those of publications that lack this family. */
   readonly guardedPorts: readonly Ports[];
   /** The proxies that listen on them. */
   readonly proxies: readonly Pick<Listener, 'protocol' | 'port'>[];

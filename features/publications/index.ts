@@ -60,8 +60,12 @@ export function startPublications(parent: PublicationsContext, list: Publication
     publish: (verdicts) => board.publish(verdicts),
     forget: (text) => tester.forget(text),
   });
-  const check = () => (parent.hasWaitedForPeers() ? scheduler.check() : undefined);
-  scope.add('tests', env.scheduler.every(CHECK_INTERVAL_MS, 'published ports', check));
+  const isNeeded = () => parent.hasWaitedForPeers() && scheduler.hasWork;
+  const check = () => scheduler.check();
+  scope.add(
+    'tests',
+    env.scheduler.everyWhile(isNeeded, CHECK_INTERVAL_MS, 'published ports', check),
+  );
 
   const findVerdict = ({ target, text }: Publication): Verdict =>
     target.host === localPeer || mesh.canReach(target.host)

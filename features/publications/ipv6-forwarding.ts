@@ -86,7 +86,7 @@ export class Ipv6Forwarding {
   #listNeeded(): LinkState[] {
     const { hostDeps, config } = this.#context;
     const { ip, netns } = hostDeps;
-    const links = ip.links(netns.host);
+    const links = ip.links(netns.host, 'paths');
     if (!links.some((link) => link.name !== config.bridge && hasPublicIpv6(link))) return [];
     const uplinks = ip.routes(netns.host, 6).filter(isDefaultRoute);
     const names = [config.bridge, ...uplinks.map(({ device }) => device)];

@@ -4,9 +4,11 @@
  */
 import { readdirSync, readlinkSync } from 'node:fs';
 import { type NetnsHandle, runInsideNetns } from '../../host/linux/netns-manager.ts';
+import { announce, dependOn, derive, type Fact } from '../../lib/core/facts.ts';
 import { readListeningSockets } from '../../lib/core/io/socket-table.ts';
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
+import type { MemberContext } from './context.ts';
 import type { Ports } from './publication.ts';
 
 /**
@@ -70,27 +72,29 @@ export function readListeners(netns: NetnsHandle, wanted: readonly Ports[]): Lis
   );
 }
 
-/** Caches the host's listeners, and reads all of /proc only while one of them is new. */
+/** Follows the host's listeners, and reads all of /proc only while one of them is new. */
 export class HostListeners {
-  readonly #netns: NetnsHandle;
-  #scan: { readonly key: string; readonly atMs: number; readonly found: Listener[] } | null = null;
+  /** The listeners on the wanted ports, as of the last scan. */
+  readonly found: Fact<readonly Listener[]>;
   /** The sockets of the last scan, by inode. */
   #owners = new Map<number, { readonly sinceMs: number; readonly proxy: ProxyKind | null }>();
 
-  constructor(netns: NetnsHandle) {
-    this.#netns = netns;
+  constructor({ env, scope, hostDeps }: MemberContext, wanted: Fact<readonly Ports[]>) {
+    this.found = derive(() => {
+      dependOn(this);
+      return this.#findProxies(readListeners(hostDeps.netns.host, wanted.value), env.clock.nowMs());
+    });
+    // The kernel does not announce new sockets.
+    const [name, isNeeded] = ['the listeners on published ports', () => wanted.value.length > 0];
+    const stop = env.scheduler.everyWhile(isNeeded, SCAN_INTERVAL_MS, name, () => this.rescan());
+    scope.add('listeners', stop);
   }
 
-  /** Makes the next call of `list` read the kernel's tables. */
-  invalidate(): void {
-    this.#scan = null;
+  rescan(): void {
+    announce(this);
   }
 
-  list(wanted: readonly Ports[], nowMs: number): readonly Listener[] {
-    const key = JSON.stringify(wanted);
-    if (this.#scan?.key === key && nowMs - this.#scan.atMs < SCAN_INTERVAL_MS)
-      return this.#scan.found;
-    const sockets = readListeners(this.#netns, wanted);
+  #findProxies(sockets: readonly Listener[], nowMs: number): Listener[] {
     const sinceMs = (inode: number): number => this.#owners.get(inode)?.sinceMs ?? nowMs;
     const hasNew = sockets.some(({ inode }) => nowMs - sinceMs(inode) < OWNER_SETTLE_MS);
     const proxies = hasNew ? findProxySockets() : null;
@@ -101,7 +105,6 @@ export class HostListeners {
     this.#owners = new Map(
       found.map(({ inode, proxy }) => [inode, { sinceMs: sinceMs(inode), proxy }]),
     );
-    this.#scan = { key, atMs: nowMs, found };
     return found;
   }
 }

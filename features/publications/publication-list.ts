@@ -3,6 +3,7 @@
  * which is set by hand, and voids their signatures, neither ends nor hides them.
  */
 
+import { derive } from '../../lib/core/facts.ts';
 import { sh } from '../../lib/core/shell.ts';
 import {
   EnforcedPolicies,
@@ -20,7 +21,11 @@ import { formatPorts, type Publication, parseEnds, selectPublications } from './
 export class PublicationList {
   readonly #context: ListContext;
   readonly #policies: EnforcedPolicies;
-  #inForce: readonly Publication[] | null = null;
+  readonly #inForce = derive(() => {
+    this.#policies.update();
+    const entries = this.#policies.entries.filter(isEnforcedPolicy);
+    return selectPublications(entries, this.#context.authority.members);
+  });
 
   constructor(context: ListContext) {
     const { authority, store, env } = context;
@@ -28,26 +33,14 @@ export class PublicationList {
     this.#policies = new EnforcedPolicies(store.state.publications, createFormat(context), {
       ...authority,
       log: env.log,
-      onChange: (publications) => {
-        store.update({ publications });
-        this.#inForce = null;
-      },
-    });
-    // A publication is in force only while both of its hosts are members.
-    authority.members.subscribe(() => {
-      this.#inForce = null;
+      onChange: (publications) => store.update({ publications }),
     });
     env.health.watch(() => this.#policies.warnings);
   }
 
-  /** Returns the publications in force. The array is the same until one may have changed. */
+  /** Returns the publications in force, which are a fact. */
   list(): readonly Publication[] {
-    this.#policies.update();
-    this.#inForce ??= selectPublications(
-      this.#policies.entries.filter(isEnforcedPolicy),
-      this.#context.authority.members,
-    );
-    return this.#inForce;
+    return this.#inForce.value;
   }
 
   /** Like `list`, with the current address of each target, which may be a container's. */

@@ -4,24 +4,14 @@
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
-import type { PublishedPortTable } from '../../fastdp/published-port-guard.ts';
 import { TABLES } from '../../host/firewall/layout.ts';
-import { addFormerPlanner, type FormerPlan } from '../../host/reconciler/former-planner.ts';
-import {
-  type KernelPlan,
-  lastAppliedPlan,
-  type PlanState,
-} from '../../host/reconciler/kernel-plan.ts';
+import { type KernelPlan, lastAppliedPlan } from '../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
+import { derive } from '../../lib/core/facts.ts';
 import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
-import {
-  findDnsPort,
-  listInternalNetworks,
-  listNonClients,
-  type MemberContext,
-} from './context.ts';
-import { EndAddresses, identifyEnd } from './end-addresses.ts';
+import { findDnsPort, listInternalNetworks, type MemberContext } from './context.ts';
+import { EndAddresses } from './end-addresses.ts';
 import {
   type CounterKind,
   counterName,
@@ -33,12 +23,13 @@ import {
 import { forgetConnections } from './forget-connections.ts';
 import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.ts';
 import { HostListeners, isOnPorts, type Listener, selectListenersFor } from './listeners.ts';
-import { IP_PROTOCOLS, type Ports, type Publication, type PublicationEnd } from './publication.ts';
+import { compileGuardTable } from './port-guard.ts';
+import type { Ports, Publication, PublicationEnd } from './publication.ts';
 import type { PublicationList } from './publication-list.ts';
 import { compileHostRouting, readExitState } from './reply-routes.ts';
 import { buildServerChains, compileBootProtection } from './server-rules.ts';
 import { buildTargetChains, buildTargetSets } from './target-rules.ts';
-import { WorkloadRouter, type WorkloadTargets } from './workload-router.ts';
+import { WorkloadRouter } from './workload-router.ts';
 
 const TABLE_OF = { 4: TABLES.publications[0], 6: TABLES.publications[1] };
 
@@ -48,7 +39,6 @@ export type CounterReader = (family: Family, ports: Ports, kind: CounterKind) =>
 interface Plan extends KernelPlan {
   /** One plan for each family that the kernel has, starting with IPv4. */
   readonly families: readonly FamilyPlan[];
-  readonly workloads: WorkloadTargets;
   readonly forwarding: ForwardingPlan;
 }
 
@@ -59,52 +49,61 @@ export class PublicationService {
   readonly addresses: EndAddresses;
   readonly hostListeners: HostListeners;
   readonly ipv6Forwarding: Ipv6Forwarding;
+  readonly workloads: WorkloadRouter;
   readonly #context: MemberContext;
   readonly #publications: PublicationList;
-  readonly #workloads: WorkloadRouter;
-  readonly #plan: FormerPlan<Plan>;
-  #guardTable: PublishedPortTable | null = null;
+  readonly #plan: ReconciledPlan<Plan>;
   /** The ports that the previous run served. */
   readonly #formerPorts: readonly Ports[];
+  readonly #incoming = derive(() => this.#listByEnd('target'));
+  readonly #outgoing = derive(() => this.#listByEnd('server'));
+  readonly #families = derive(() =>
+    (this.#context.hostDeps.hasIpv6 ? FAMILIES : ([4] as const)).map((it) => this.#planFamily(it)),
+  );
+  /** Whether the address of an end is missing, and may still arrive. */
+  readonly #awaitsAddresses = derive(
+    () =>
+      !this.#context.hasWaitedForPeers() &&
+      [...this.#incoming.value, ...this.#outgoing.value]
+        .flatMap(({ server, target }) => [server, target])
+        .some((end) => this.#findOnLink(end, 4) === null),
+  );
 
   constructor(context: MemberContext, publications: PublicationList) {
-    const { authority, names, hostDeps, scope, hasWaitedForPeers } = context;
+    const { host, hostDeps, facts, sleeve, scope } = context;
     this.#context = context;
     this.#publications = publications;
-    this.addresses = new EndAddresses(context);
-    this.hostListeners = new HostListeners(hostDeps.netns.host);
+    this.addresses = new EndAddresses(context, publications);
+    this.hostListeners = new HostListeners(
+      context,
+      derive(() =>
+        this.listIncoming().flatMap(({ target }) => (target.workload ? [] : target.ports)),
+      ),
+    );
     this.ipv6Forwarding = new Ipv6Forwarding(context);
-    const hasWorkloads = this.listIncoming().some(({ target }) => target.workload !== undefined);
-    this.#workloads = new WorkloadRouter(context, hasWorkloads);
-    this.#plan = addFormerPlanner<Plan>(context, scope, {
+    this.workloads = new WorkloadRouter(
+      context,
+      derive(() => (this.#awaitsAddresses.value ? null : this.#families.value), Object.is),
+      this.listIncoming().some(({ target }) => target.workload !== undefined),
+    );
+    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
+    this.#formerPorts = listServedPorts(counters.keys());
+    this.#plan = host.reconciler.add<Plan>(scope, {
       name: 'publications',
       what: 'the published ports',
       tables: TABLES.publications,
       routing: 'publications',
       protectsAtBoot: true,
-      follows: 'paths',
-      // The other ends' addresses must have had time to arrive.
-      isReady: (hasTables) => hasWaitedForPeers() || !(hasTables || this.#isAnEnd()),
-      watch: () => this.#watch(),
-      guard: (state) => this.#guardPorts(state),
       plan: () => this.#computePlan(),
       onApplied: (plan, previous) => this.#handleApplied(plan, previous),
     });
-    context.facts.servesPublications.provide(
-      () => listServed(lastAppliedPlan(this.#plan.state)).length > 0,
+    facts.servesPublications.provide(() => this.listServed(4).length > 0);
+    const guardTable = derive(() =>
+      compileGuardTable(context, publications.list(), this.addresses, (publication, family) =>
+        this.#acceptsClients(publication, family),
+      ),
     );
-    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
-    this.#formerPorts = listServedPorts(counters.keys());
-    authority.members.subscribe(() => this.#plan.update());
-    names?.table.subscribe((entry) => {
-      if (this.#guardTable === null) return;
-      const isTarget = ({ target }: Publication): boolean =>
-        entry?.hostname.toLowerCase() === `${target.workload}.${names.domain}`;
-      if (entry === null || isHostAddressEntry(entry) || publications.list().some(isTarget))
-        this.#plan.update();
-    });
-    // The guard must be in place before the first frame arrives.
-    this.#guardPorts(this.#plan.state);
+    this.#plan.guard(() => sleeve.setPublishedPorts(guardTable.value));
   }
 
   /**
@@ -113,12 +112,12 @@ export class PublicationService {
    */
   isApplied(text: string): boolean | null {
     const { state } = this.#plan;
-    if (state.kind !== 'applied') return null;
-    const { served = [], received = [], servers = [] } = state.plan.families[0] ?? {};
+    if (state.kind !== 'applied' || state.plan.routing === null) return null;
+    const { served, received, inWorkloads, servers } = state.plan.families[0] as FamilyPlan;
     const hasRoute = ({ server }: Publication): boolean =>
       servers.some(({ host, address }) => host === server.host && address !== null);
-    const inWorkloads = state.plan.workloads[4].filter((it) => this.#workloads.isRouted(it.text));
-    const applied = [...served, ...[...received, ...inWorkloads].filter(hasRoute)];
+    const routed = inWorkloads.filter((each) => this.workloads.isRouted(each, each.to));
+    const applied = [...served, ...[...received, ...routed].filter(hasRoute)];
     return applied.some((each) => each.text === text);
   }
 
@@ -130,22 +129,15 @@ export class PublicationService {
   }
 
   /** Lists the publications that lead to this host or its containers. */
-  listIncoming(): Publication[] {
-    return this.#publications
-      .list()
-      .filter(({ target }) => target.host === this.#context.localPeer);
+  listIncoming(): readonly Publication[] {
+    return this.#incoming.value;
   }
 
   /** Lists the sockets on the target ports of one of those publications. */
   listListeners(publication: Publication): Listener[] {
     const { target } = publication;
-    if (target.workload !== undefined) return this.#workloads.listListeners(publication);
-    return this.#listHostListeners().filter((each) => isOnPorts(each, target.ports));
-  }
-
-  /** Returns whether one of those publications leads to a container that has no carrier. */
-  lacksCarrier(publication: Publication): boolean {
-    return this.#workloads.lacksCarrier(publication);
+    if (target.workload !== undefined) return this.workloads.listListeners(publication);
+    return this.hostListeners.found.value.filter((each) => isOnPorts(each, target.ports));
   }
 
   readCounters(): CounterReader {
@@ -160,60 +152,29 @@ export class PublicationService {
   }
 
   /** Resolves once the kernel matches the current publications. */
-  commit(): Promise<void> {
-    this.#plan.poll();
-    return this.#plan.commit();
+  async commit(): Promise<void> {
+    await Promise.all([this.#plan.commit(), this.workloads.plan.commit()]);
   }
 
-  /** The guard lists this host's addresses, even if the host has no tables. */
-  #watch(): unknown {
-    const { hostDeps, host, facts } = this.#context;
-    const publications = this.#publications.list();
-    if (publications.length === 0) return null;
-    return [
-      publications,
-      this.#listHostListeners().filter(({ proxy }) => proxy !== null),
-      this.#listOutgoing().length > 0 && host.ipv6Forwarding.isEnabled,
-      facts.approvedLans.value,
-      hostDeps.monitor.changeCount('paths'),
-    ];
-  }
-
-  #listOutgoing(): Publication[] {
-    return this.#publications
-      .list()
-      .filter(({ server }) => server.host === this.#context.localPeer);
+  #listByEnd(end: 'server' | 'target'): Publication[] {
+    return this.#publications.list().filter((each) => each[end].host === this.#context.localPeer);
   }
 
   #isAnEnd(): boolean {
-    return this.#listOutgoing().length + this.listIncoming().length > 0;
-  }
-
-  #listHostListeners(): readonly Listener[] {
-    const ports = this.listIncoming().flatMap(({ target }) =>
-      target.workload ? [] : target.ports,
-    );
-    return this.hostListeners.list(ports, this.#context.env.clock.nowMs());
+    return this.#outgoing.value.length + this.#incoming.value.length > 0;
   }
 
   #computePlan(): Plan {
-    const { hostDeps, config } = this.#context;
-    const families = (hostDeps.hasIpv6 ? FAMILIES : ([4] as const)).map((family) =>
-      this.#planFamily(family),
-    );
+    const { config, hasWaitedForPeers } = this.#context;
+    const families = this.#families.value;
     const forwarding = this.ipv6Forwarding.plan((families[1]?.served.length ?? 0) > 0);
-    const [ipv4] = families as [FamilyPlan];
-    const inWorkloads = (family: Family): Served[] =>
-      this.#resolve(this.listIncoming(), family).filter(
-        ({ server, target }) =>
-          target.workload !== undefined && ipv4.servers.some(({ host }) => host === server.host),
-      );
-    const workloads = { 4: inWorkloads(4), 6: inWorkloads(6) };
     const { sysctls } = forwarding;
-    if (!this.#isAnEnd()) return { families, workloads, forwarding, sysctls, tables: [] };
+    const common = { families, forwarding, sysctls, isProvisional: !hasWaitedForPeers() };
+    if (!this.#isAnEnd()) return common;
     const validMarks: [string, string] = [`net/ipv4/conf/${config.bridge}/src_valid_mark`, '1'];
+    const isComplete = !this.#awaitsAddresses.value;
     return {
-      ...{ families, workloads, forwarding },
+      ...common,
       tables: families.map((plan) => ({
         ...TABLE_OF[plan.family],
         sets: buildTargetSets(plan),
@@ -223,30 +184,29 @@ export class PublicationService {
           ...(plan.family === 6 && forwarding.chains),
         },
       })),
-      routing: compileHostRouting(families),
-      sysctls: ipv4.received.length > 0 ? [...sysctls, validMarks] : sysctls,
-      atBoot: compileBootProtection(families),
+      routing: isComplete ? compileHostRouting(families) : null,
+      sysctls: families[0]?.received.length ? [...sysctls, validMarks] : sysctls,
+      atBoot: isComplete ? compileBootProtection(families) : null,
     };
   }
 
   #planFamily(family: Family): FamilyPlan {
     const { config, host, hostDeps } = this.#context;
     const hasFamily = ({ isDualStack }: Publication): boolean => family === 4 || !!isDualStack;
-    const outgoing = this.#listOutgoing().filter(hasFamily);
+    const outgoing = this.#outgoing.value.filter(hasFamily);
     const incoming = this.listIncoming();
     const servers = [
       ...new Map(incoming.map(({ server }) => [server.host, server])).values(),
     ].slice(0, PUBLICATION_ROUTING_TABLES.length);
-    const toHost = incoming.filter(
-      ({ server, target }) => !target.workload && servers.some(({ host }) => host === server.host),
-    );
-    const links = this.#isAnEnd() ? hostDeps.ip.links(hostDeps.netns.host) : [];
+    const routable = incoming.filter(({ server }) => servers.some((it) => it.host === server.host));
+    const toHost = routable.filter(({ target }) => !target.workload);
+    const links = this.#isAnEnd() ? hostDeps.ip.links(hostDeps.netns.host, 'paths') : [];
     const bridge = links.find(({ name }) => name === config.bridge);
     const own = selectFamily(family, [...host.routes.exposedCidrs(), ...(bridge?.addresses ?? [])]);
     const address = toHost[0] ? this.#findOnLink(toHost[0].target, family) : null;
     const served = this.#resolve(outgoing, family);
     const listeners =
-      address === null ? [] : selectListenersFor(this.#listHostListeners(), address);
+      address === null ? [] : selectListenersFor(this.hostListeners.found.value, address);
     return {
       family,
       bridge: { name: config.bridge, index: bridge?.up ? bridge.index : 0 },
@@ -262,6 +222,7 @@ export class PublicationService {
         served.some((each) => each.text === text) ? [] : server.ports,
       ),
       received: family === 6 && address === null ? [] : toHost.filter(hasFamily),
+      inWorkloads: this.#resolve(routable, family).filter(({ target }) => target.workload),
       guardedPorts: toHost.map(({ target }) => target.ports),
       proxies: listeners.filter(({ proxy }) => proxy !== null),
       exit:
@@ -292,61 +253,27 @@ export class PublicationService {
 
   async #handleApplied(plan: Plan, previous: Plan | null): Promise<void> {
     const [before, served] = [listServed(previous), listServed(plan)];
+    // The server must forward before it reports a publication as applied.
+    if (before.length + served.length > 0) await this.#context.host.settleFirewall();
     await this.ipv6Forwarding.enable(plan.forwarding);
     const removed = (previous === null ? this.#formerPorts : []).filter((ports) =>
-      this.#listOutgoing().every(({ server }) => !isDeepStrictEqual(server.ports, ports)),
+      this.#outgoing.value.every(({ server }) => !isDeepStrictEqual(server.ports, ports)),
     );
     forgetConnections(this.#context, before, served, removed);
-    await this.#workloads.sync(plan.families, plan.workloads);
-    this.#guardPorts(this.#plan.state);
-  }
-
-  /** Updates the ends' addresses, and gives the data plane the ports of every target. */
-  #guardPorts(state: PlanState<Plan>): void {
-    const publications = this.#publications.list();
-    if (publications.length === 0 && this.#guardTable === null) return;
-    this.addresses.update(publications);
-    const byTarget = new Map<string, Publication[]>();
-    for (const each of publications) byTarget.getOrInsert(identifyEnd(each.target), []).push(each);
-    const targets = [...byTarget.values()].map((received) => ({
-      addresses: this.#listAddressesOf((received[0] as Publication).target),
-      ports: received.map((publication) => ({
-        ...publication.target.ports,
-        protocol: IP_PROTOCOLS[publication.target.ports.protocol],
-        server: publication.server.host,
-        clientFamilies: FAMILIES.filter((it) => this.#acceptsClients(state, publication, it)),
-      })),
-    }));
-    const nonClients = listNonClients(this.#context);
-    const table = targets.length === 0 ? null : { nonClients, targets };
-    if (isDeepStrictEqual(table, this.#guardTable)) return;
-    this.#guardTable = table;
-    this.#context.sleeve.setPublishedPorts(table);
   }
 
   /** A target accepts clients only while the kernel keeps its replies off its own uplink. */
-  #acceptsClients(state: PlanState<Plan>, publication: Publication, family: Family): boolean {
+  #acceptsClients(publication: Publication, family: Family): boolean {
     const { text, target, isDualStack } = publication;
     if (family === 6 && !isDualStack) return false;
     if (target.host !== this.#context.localPeer) return true;
     if (findDnsPort(target, this.#context) !== undefined) return false;
-    if (target.workload) return state.kind === 'inherited' || this.#workloads.isRouted(text);
+    if (target.workload)
+      return this.workloads.isRouted(publication, this.addresses.find(target, 4)) ?? true;
+    const { state } = this.#plan;
     if (state.kind === 'inherited') return state.hasTables;
-    const plan = lastAppliedPlan(state)?.families.find((each) => each.family === family);
+    const applied = lastAppliedPlan(state);
+    const plan = applied?.routing ? applied.families.find((it) => it.family === family) : null;
     return !!plan?.address && plan.received.some((each) => each.text === text);
-  }
-
-  /** A service may listen on every address of its host, and a routed LAN leads to one of them. */
-  #listAddressesOf(end: PublicationEnd): Ip[] {
-    const { host, hostDeps, localPeer } = this.#context;
-    const { ip, netns } = hostDeps;
-    // These outlast `weave hide`, so that they are already guarded when they return to the bridge.
-    const known = FAMILIES.flatMap((family) => this.addresses.find(end, family) ?? []);
-    if (end.host !== localPeer || end.workload !== undefined) return known;
-    const cidrs = [
-      ...host.routes.exposedCidrs(),
-      ...ip.links(netns.host).flatMap((it) => it.addresses),
-    ];
-    return [...new Set([...cidrs.map(({ address }) => address), ...known])];
   }
 }

@@ -84,7 +84,7 @@ export class PublicationTester {
   async test(publications: readonly Publication[]): Promise<Verdict[]> {
     const service = this.#service;
     // This blocks a new proxy, or unblocks the port of one that has exited.
-    service.hostListeners.invalidate();
+    service.hostListeners.rescan();
     await Promise.all([service.commit().catch(() => {}), this.#context.portRules?.commit()]);
     // A probe that the rules refuse would appear among the denied connections.
     const open = publications.filter((each) => this.#judgeAccess(each) === 'open');
@@ -151,7 +151,7 @@ export class PublicationTester {
       probe: counts?.probe ?? null,
       // A silent UDP probe cannot show that a container is disconnected.
       delivered: target.workload
-        ? this.#service.lacksCarrier(publication)
+        ? this.#service.workloads.lacksCarrier(publication)
           ? { program: false, container: false }
           : null
         : { program: hasGrown('program'), container: hasGrown('container') },

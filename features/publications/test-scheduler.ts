@@ -2,11 +2,12 @@
 import { isDeepStrictEqual } from 'node:util';
 import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { Clock } from '../../lib/core/clock.ts';
+import { createFactMap } from '../../lib/core/facts.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
 import type { Publication } from './publication.ts';
 import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.ts';
 
-/** How often `check` must be called. */
+/** How often `check` must be called, while `hasWork`. */
 export const CHECK_INTERVAL_MS = 2_500;
 /** A new failure is soon tested again. Every other verdict is tested once a minute. */
 const RETEST_BACKOFF = { firstMs: CHECK_INTERVAL_MS, maxMs: 60_000 };
@@ -42,7 +43,7 @@ export class TestScheduler {
   readonly #deps: SchedulerDeps;
   readonly #queue = new SerialQueue();
   /** The results of the current publications, by text. */
-  readonly #entries = new Map<string, Entry>();
+  readonly #entries = createFactMap<string, Entry>();
   /** The round that has not started yet. All callers share it, so at most two rounds are open. */
   #next: Round | null = null;
 
@@ -50,10 +51,14 @@ export class TestScheduler {
     this.#deps = deps;
   }
 
+  /** Whether there is a publication to test, or a verdict to withdraw. It is a fact. */
+  get hasWork(): boolean {
+    return this.#deps.list().length + this.#entries.size > 0;
+  }
+
   /** Tests the publications that are due, or whose inputs have changed. */
   check(): Promise<void> | undefined {
     const all = this.#deps.list();
-    if (all.length + this.#entries.size === 0) return undefined;
     const nowMs = this.#deps.clock.nowMs();
     const inputs = this.#deps.describeInputs(all);
     const due = all.filter(({ text }, at) => {

@@ -1,6 +1,6 @@
 /** Tests which address a publication guards and reports, and the verdict on its container. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { type TestContext, test } from 'node:test';
 import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { PublishedPortTable } from '../../../../fastdp/published-port-guard.ts';
@@ -11,10 +11,11 @@ import type { PublicationList } from '../../../../features/publications/publicat
 import { PublicationService } from '../../../../features/publications/publication-service.ts';
 import { PublicationTester } from '../../../../features/publications/publication-tester.ts';
 import { verdictOf } from '../../../../features/publications/verdict.ts';
-import type { FormerPlanner } from '../../../../host/reconciler/former-planner.ts';
 import type { KernelPlan, Planner } from '../../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../../host/reconciler/reconciled-plan.ts';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { type Fake, fake, testContext } from '../../../support/context.ts';
 
@@ -30,12 +31,13 @@ const publish = (workload?: string): Publication => ({
 });
 
 const createContext = (members: Fake<MemberContext>): MemberContext => {
-  const { env, config, facts } = testContext();
+  const { env, config, facts, scope } = testContext();
   const endpoints = { own: [], of: () => [] };
   const defaults = fake<MemberContext>({
     env,
     config,
     facts,
+    scope,
     localPeer: HOME,
     mesh: { endpoints },
   });
@@ -62,13 +64,13 @@ test('the report has the one address that the target chooses, even for a name wi
 test('a UDP publication fails while its container has no carrier', async () => {
   const findingOf = async (lacksCarrier: boolean) => {
     const service = fake<PublicationService>({
-      hostListeners: { invalidate() {} },
+      hostListeners: { rescan() {} },
       addresses: { find: () => OVERLAY.address },
       commit: async () => {},
       readCounters: () => () => 0,
       isApplied: () => true,
       listListeners: () => [{ address: OVERLAY.address, proxy: null }],
-      lacksCarrier: () => lacksCarrier,
+      workloads: { lacksCarrier: () => lacksCarrier },
     });
     const state = { isApplied: true, isFull: false, usedPort: null, probe: 'silent' } as const;
     const context = createContext({ hostDeps: { monitor: { interfaces: () => ({ links: [] }) } } });
@@ -81,25 +83,31 @@ test('a UDP publication fails while its container has no carrier', async () => {
   assert.equal(await findingOf(true), 'target-firewall');
 });
 
-test("a host's published port stays guarded while its address is off the bridge", () => {
-  let exposed = [OVERLAY];
-  let updateGuard = (): void => {};
-  const tables: (PublishedPortTable | null)[] = [];
-  const state = { kind: 'inherited', hasTables: true } as const;
+/** Starts the service on the target. Nothing applies its plans. */
+function startTarget(t: TestContext, publication: Publication) {
+  const exposed = new OwnedFact([OVERLAY]);
+  const table = new DnsNameTable(HOME);
+  const planners: Planner<KernelPlan>[] = [];
+  const guardTables: (PublishedPortTable | null)[] = [];
   const context = createContext({
-    authority: { members: { subscribe() {} } },
+    hasWaitedForPeers: () => false,
+    store: testContext().store,
     names: {
+      ...{ table, domain: DOMAIN },
       get hosts() {
-        return exposed.map(({ address }) => ({ peer: HOME, address }));
+        return exposed.value.map(({ address }) => ({ peer: HOME, address }));
       },
-      table: { subscribe() {} },
     },
     host: {
-      routes: { exposedCidrs: () => exposed },
+      exposedCidrs: () => exposed.value,
+      routes: { exposedCidrs: () => exposed.value },
       reconciler: {
         add<Plan extends KernelPlan>(_scope: unknown, planner: Planner<Plan>) {
-          updateGuard = () => (planner as FormerPlanner<Plan>).guard?.(state, null);
-          return { state } as ReconciledPlan<Plan>;
+          planners.push(planner);
+          return fake<ReconciledPlan<Plan>>({
+            state: { kind: 'inherited', hasTables: true },
+            guard: (update) => void context.env.scheduler.follow('the guard', update),
+          });
         },
       },
     },
@@ -107,12 +115,27 @@ test("a host's published port stays guarded while its address is off the bridge"
       netns: {},
       ip: { links: () => [] },
       nft: { readCounters: () => new Map() },
-      ipv6Mapping: { toIpv6: () => null, withDerived: () => [] },
+      ipv6Mapping: new Ipv4ToIpv6Mapping(null),
     },
-    sleeve: { setPublishedPorts: (table) => void tables.push(table) },
+    sleeve: { setPublishedPorts: (given) => void guardTables.push(given) },
   });
-  new PublicationService(context, fake<PublicationList>({ list: () => [publish()] }));
-  exposed = [];
-  updateGuard();
-  assert.deepEqual(tables.at(-1)?.targets[0]?.addresses, [parseIp('10.32.0.1')]);
+  t.after(() => context.env.scheduler.stop());
+  new PublicationService(context, fake<PublicationList>({ list: () => [publication] }));
+  const readGuardTable = (): PublishedPortTable => {
+    context.env.scheduler.catchUp();
+    return guardTables.at(-1) ?? assert.fail();
+  };
+  return { exposed, table, planners, readGuardTable };
+}
+
+test("a host's published port stays guarded while its address is off the bridge", (t) => {
+  const { exposed, readGuardTable } = startTarget(t, publish());
+  readGuardTable();
+  exposed.value = [];
+  assert.deepEqual(readGuardTable().targets[0]?.addresses, [parseIp('10.32.0.1')]);
+});
+
+test("no route or boot rule is replaced while the server's address may still arrive", (t) => {
+  const [inContainers, onHost] = startTarget(t, publish('web')).planners.map((it) => it.plan());
+  assert.deepEqual([inContainers, onHost?.routing, onHost?.atBoot], [null, null, null]);
 });
