@@ -169,7 +169,11 @@ export class TableWriter<Plan extends KernelPlan> implements GuardedTables {
         // Another program may have deleted a table. If not, the replacement reports the cause.
       }
     }
-    await this.#apply(renderTableDiffScript([], this.#complete(plan)));
+    // Some kernels lack the bridge family, and reject even the deletion of such a table.
+    const tables = this.#complete(plan).filter(
+      (table) => !isEmptyTable(table) || table.family !== 'bridge' || this.#read([table]) !== '',
+    );
+    await this.#apply(renderTableDiffScript([], tables));
     return 'full';
   }
 
@@ -212,9 +216,9 @@ export class TableWriter<Plan extends KernelPlan> implements GuardedTables {
   }
 
   /** Returns null if the tables cannot be read, which then count as changed. */
-  #read(): string | null {
+  #read(tables = this.tables): string | null {
     try {
-      return this.#deps.nft.fingerprint(this.#deps.netns.host, this.tables);
+      return this.#deps.nft.fingerprint(this.#deps.netns.host, tables);
     } catch {
       return null;
     }

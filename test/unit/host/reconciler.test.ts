@@ -287,3 +287,11 @@ test('a kernel that is too old for the flush guard is reported', async (t) => {
   await reconciler.flushGuard.start();
   assert.match(problemLines(env.health).join(), /leaves workloads unprotected.*Linux 5\.12/);
 });
+
+test('a plan without its bridge table is accepted by a kernel that lacks that family', async (t) => {
+  const tables = [...TABLES.publications, ...TABLES.portSecurity];
+  const { kernel, plan, written } = setUp(t, { tables });
+  kernel.judge = (script) => (script.includes('table bridge') ? 'not supported' : '');
+  await plan.commit();
+  assert.deepEqual(written(), ['all 1']);
+});
