@@ -9,6 +9,7 @@ import { strict as assert } from 'node:assert';
 import { assertAssignableAddress } from '../../lib/core/cidr-validation.ts';
 import type { Clock } from '../../lib/core/clock.ts';
 import { errorCode, RequestError } from '../../lib/core/errors.ts';
+import { dependOn } from '../../lib/core/facts.ts';
 import { type Cidr, formatCidr, type Ip, isIpv6 } from '../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../lib/core/ipv6-mapping.ts';
 import type { Mac } from '../../lib/core/mac.ts';
@@ -414,7 +415,9 @@ export class IpamClient {
     await this.flush();
   }
 
+  /** The ranges in `entries` and their owners are a fact. */
   status(): IpamStatus {
+    dependOn(this.#runner, 'ring');
     return this.#allocator.status(this.#deps.clock.nowMs());
   }
 

@@ -12,6 +12,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { Clock } from '../../lib/core/clock.ts';
 import { errorCode, errorText, RequestError } from '../../lib/core/errors.ts';
+import { announce } from '../../lib/core/facts.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { GossipChannel, GossipData, GossipSender } from '../../mesh/gossip/gossip-channel.ts';
@@ -276,6 +277,8 @@ export class IpamRunner {
       if (action.type === 'persist')
         this.#unsavedDelta = mergeIpamChanges(this.#unsavedDelta, action.change);
       else this.#actionsAwaitingSave.push({ action, stallCount: this.#stallCount });
+      if (action.type === 'persist' && action.change.stateWithoutAllocations !== null)
+        announce(this, 'ring');
       if (action.type === 'arrived') this.#isConflictCheckResultPending = action.strays.length > 0;
       action = this.#allocator.pollAction();
     }
