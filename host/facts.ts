@@ -17,6 +17,8 @@ export class HostFacts {
   // Written by features/kubernetes.
   /** The routes to the other nodes. Null keeps those of the previous run. */
   readonly nodeRoutes = new OwnedFact<NodeRoutingPlan | null>(null);
+  /** The `NAMESPACE/NAME` of local pods by pod ID, as far as known, for `--pod-sources`. */
+  readonly podNames = new OwnedFact<ReadonlyMap<string, string>>(new Map());
 
   // Written by workloads.
   /** Where the DNS server listens. `HostNetwork.redirectsDns` shows whether the kernel agrees. */

@@ -11,7 +11,7 @@ import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.ts';
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.ts';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.ts';
-import { derive, type Fact, OwnedFact } from '../lib/core/facts.ts';
+import { OwnedFact } from '../lib/core/facts.ts';
 import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
 import { type Cidr, formatCidr } from '../lib/core/ip.ts';
 import { IPV6_MIN_MTU } from '../lib/core/limits.ts';
@@ -31,14 +31,13 @@ import { PortAliasRestorer } from './bridge/port-alias-restorer.ts';
 import { HostFacts } from './facts.ts';
 import { NftTableManager } from './firewall/nft-table-manager.ts';
 import { PortSecurity } from './firewall/port-security.ts';
-import type { BridgeSnapshot } from './firewall/port-security-rules.ts';
 import { probeFirewall } from './firewall/probe-firewall.ts';
 import { listServedNetworks, type RoutedLanSubnets } from './firewall/ruleset-input.ts';
 import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.ts';
 import { HostFirewall } from './host-firewall.ts';
 import { JobQueue } from './job-queue.ts';
 import type { HostNetworkContext } from './linux/host-deps.ts';
-import { isVmBridgePort, isWeaveBridgePort, leadsToWorkload } from './linux/interface-names.ts';
+import { isVmBridgePort, leadsToWorkload } from './linux/interface-names.ts';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.ts';
 import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
 import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.ts';
@@ -63,12 +62,6 @@ export class HostNetwork {
   /** Applies the features' plans. */
   readonly reconciler: Reconciler;
   readonly facts = new HostFacts();
-  /** What port security must know about the bridge, or null while there is none. */
-  readonly bridgeSnapshot: Fact<BridgeSnapshot | null> = derive(() => {
-    const links = this.#bridge.links();
-    const bridge = links.find(({ name }) => name === this.#context.config.bridge);
-    return bridge === undefined ? null : guardedBridge(bridge, links);
-  });
   readonly #bridge: Bridge;
   /**
    * Keeps br_netfilter enabled on the bridge. It is null if no feature needs bridged packets to be
@@ -126,7 +119,7 @@ export class HostNetwork {
     this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
     this.#externalPortRestorer = new ExternalPortRestorer(context);
     this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, context);
-    this.portSecurity = new PortSecurity(context, this.nftTables, () => {
+    this.portSecurity = new PortSecurity(context, this, () => {
       this.#counters.portRepairs += 1;
     });
     const { nftTables } = this;
@@ -190,8 +183,7 @@ export class HostNetwork {
       await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
       const links = this.#bridge.links();
       this.ensureBridgeNetfilter();
-      const bridge = guardedBridge(this.#bridge.requireLink().bridge, links);
-      await this.portSecurity.setUp(linkNames(links), () => this.#workloadScanner.list(), bridge);
+      await this.portSecurity.setUp(() => this.#workloadScanner.list());
       await this.#context.offloadGuard.reconcile(
         listWorkloadEntrances(this.#context.config.bridge, links),
       );
@@ -377,7 +369,7 @@ export class HostNetwork {
     sysctl.retryFailedWrites();
     this.bootProtector.checkStrandedSockets();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
-    return this.portSecurity.checkTraffic();
+    return false;
   }
 
   async #reconcile(nowMs: number): Promise<boolean> {
@@ -413,8 +405,6 @@ export class HostNetwork {
     this.ensureBridgeNetfilter();
     ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
-    const guarded = guardedBridge(bridge, links);
-    await this.portSecurity.reconcile(linkNames(links), guarded);
     await offloadGuard.reconcile(listWorkloadEntrances(config.bridge, links));
     this.routes.repair();
     await this.#applyForwarding();
@@ -523,18 +513,6 @@ export class HostNetwork {
   counters() {
     return { ...this.#counters };
   }
-}
-
-function guardedBridge({ name, mtu, mac }: LinkState, links: readonly LinkState[]): BridgeSnapshot {
-  const others = links.filter((link) => link.master === name && !isWeaveBridgePort(link.name));
-  const externalPorts = others.map((link) => link.name);
-  const hasPhysicalNetworks = !others.every(isVmBridgePort);
-  const elsewhere = links.filter(({ master }) => master !== null && master !== name);
-  const lans = new Set(
-    elsewhere.filter((link) => !isVmBridgePort(link)).map(({ master }) => master),
-  );
-  const lanPorts = elsewhere.filter(({ master }) => lans.has(master)).map(({ index }) => index);
-  return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
 
 /**

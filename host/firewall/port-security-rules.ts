@@ -24,6 +24,7 @@
  * Source: nft(8); RFC 826, 4861, 5227; IEEE 802.1Q.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import {
   BRIDGE_PORT_NFT_TABLE,
   DHCP_NFLOG_GROUP,
@@ -44,7 +45,6 @@ import {
   type NftChainSpec,
   type NftSetSpec,
   type NftTableSpec,
-  renderTablesScript,
   toIndexKey,
 } from './nft-table-spec.ts';
 import {
@@ -354,10 +354,6 @@ const buildChains = (
     `meta iifgroup ${WORKLOAD_INTERFACE_GROUP} meta pkttype other ${FROM_WORKLOAD}`,
     `iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*" goto others`,
     `iifname "${OVERLAY_INTERFACE_NAME_PREFIX}*" accept`,
-    // Accept frames from known source MAC addresses on ports that have no interface group. Such
-    // ports were created by earlier versions of the router, and don't match the fast-path rule
-    // above.
-    `meta pkttype other ${FROM_WORKLOAD}`,
     'meta pkttype 1-2 jump group-traffic',
     `${OWN_IPV4} goto own-ipv4`,
     FROM_WORKLOAD,
@@ -493,16 +489,21 @@ export const EMPTY_BRIDGE_SNAPSHOT: BridgeSnapshot = {
   lanPorts: [],
 };
 
+/** How long a port stays blocked after it exceeds a traffic limit. */
+export const PENALTY_MS = 10_000;
+
+/** A port's block for exceeding a traffic limit. The kernel ends it even if the router is dead. */
+export interface PortPenalty {
+  readonly name: string;
+  readonly untilMs: number;
+}
+
 /** The desired state of the port security nftables table. */
 export interface PortSecurityRuleState {
   readonly ports: readonly PodBridgePort[];
   readonly gateways: readonly GatewayPort[];
   readonly bridge: BridgeSnapshot;
-  /**
-   * Whether any port is blocked, either because its network policies are not yet applied or because
-   * it exceeded a traffic limit.
-   */
-  readonly hasClosedPorts: boolean;
+  readonly penalties: readonly PortPenalty[];
   /**
    * Whether to add a fast-path rule for pod traffic. This is worthwhile on hosts where most
    * workloads are pods.
@@ -514,28 +515,37 @@ export interface PortSecurityRuleState {
   readonly allowsIpv6Routers: boolean;
 }
 
-/** Returns an `nft` script that recreates the table in a single transaction. */
-export const renderPortSecurityRuleset = (
-  state: PortSecurityRuleState,
-  limits: BridgePortRateLimits = BRIDGE_PORT_RATE_LIMITS,
-): string => renderTablesScript([buildTable(state, limits)]);
+const hasClosedPorts = ({ ports, penalties }: PortSecurityRuleState): boolean =>
+  penalties.length > 0 || ports.some(({ isClosed }) => isClosed);
 
-function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits): NftTableSpec {
-  const { hasClosedPorts, isOldNft } = state;
-  const elements = allElements(state);
+const buildRules = (state: PortSecurityRuleState, limits = BRIDGE_PORT_RATE_LIMITS) => ({
+  ...buildChains(limits, state),
+  ...(state.isOldNft && OLD_CHAINS),
+});
+
+export function buildPortSecurityTable(
+  state: PortSecurityRuleState,
+  limits?: BridgePortRateLimits,
+): NftTableSpec {
+  let elements: readonly PortSecuritySetElement[] | undefined;
   const sets: Record<string, NftSetSpec> = {};
   for (const [name, declaration] of Object.entries(SETS)) {
-    if (isOldNft && ICMP_SETS.includes(name)) continue;
-    const own = elements.filter(({ set }) => set === name);
-    sets[name] = { declaration, elements: own.map(formatPortSecuritySetElement) };
+    if (state.isOldNft && ICMP_SETS.includes(name)) continue;
+    sets[name] = {
+      declaration,
+      // Only a script needs these, so a pod's start does not build them for all ports.
+      get elements(): string[] {
+        elements ??= [...listElements(state), ...state.penalties.map(buildPenaltyElement)];
+        return elements.filter(({ set }) => set === name).map(formatPortSecuritySetElement);
+      },
+    };
   }
-  const rulesByChain = { ...buildChains(limits, state), ...(isOldNft && OLD_CHAINS) };
   const chains: Record<string, NftChainSpec> = {};
-  for (const [name, rules] of Object.entries(rulesByChain)) {
+  for (const [name, rules] of Object.entries(buildRules(state, limits))) {
     chains[name] =
       name === 'enter' ? { hook: stage('bridge.prerouting.port-security'), rules } : { rules };
   }
-  if (hasClosedPorts) {
+  if (hasClosedPorts(state)) {
     for (const { name, at, gotoChain } of CLOSED_CHAINS)
       chains[name] = { hook: stage(at), rules: [`goto ${gotoChain}`] };
   }
@@ -543,46 +553,43 @@ function buildTable(state: PortSecurityRuleState, limits: BridgePortRateLimits):
 }
 
 /**
- * Returns the nftables update that turns `before` into `after`, or null if nothing changed. If only
- * the bridge ports changed, the update is a list of set elements. Those can be sent over netlink,
- * which is faster than running `nft`.
+ * Returns the set elements that turn `before` into `after`, or null if the rules differ too.
+ * Elements can be sent over netlink, which is faster than running `nft`.
  */
-export function diffPortSecurityRules(
+export function diffPortSecurityElements(
   before: PortSecurityRuleState,
   after: PortSecurityRuleState,
-): string | NftSetElementUpdate | null {
-  const ruleInputs = ({ bridge, isOldNft, gateways }: PortSecurityRuleState) =>
-    `${bridge.mtu} ${bridge.mac} ${bridge.lanPorts} ${isOldNft} ${JSON.stringify(gateways)}`;
-  if (ruleInputs(before) !== ruleInputs(after)) return renderPortSecurityRuleset(after);
-  // Port objects are immutable, so an unchanged port is the same object in `before` and `after`.
-  // Only the remaining ports need to be compared.
-  const oldPorts = new Set(before.ports);
-  const newPorts = new Set(after.ports);
-  const old = keyed({ ...before, ports: before.ports.filter((port) => !newPorts.has(port)) });
-  const fresh = keyed({ ...after, ports: after.ports.filter((port) => !oldPorts.has(port)) });
-  const added = [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : [element]));
-  const removed = [...old].flatMap(([key, element]) => (fresh.has(key) ? [] : [element]));
-  const hooks =
-    before.hasClosedPorts === after.hasClosedPorts
-      ? {}
-      : { hooks: { chains: CLOSED_HOOKS, isHooked: after.hasClosedPorts } };
-  if (added.length + removed.length === 0 && !('hooks' in hooks)) return null;
-  // Before blocking a port, delete any existing element for it from the `closed` set. The port may
-  // already be blocked temporarily for flooding, and the timeout of that element would unblock it
-  // too early.
-  const blockedPorts = added.filter(({ set }) => set === 'closed');
-  return { removed: [...removed, ...blockedPorts], added, ...hooks };
+): NftSetElementUpdate | null {
+  if (!isDeepStrictEqual(buildRules(before), buildRules(after))) return null;
+  const old = keyElements(before, after);
+  const fresh = keyElements(after, before);
+  const isHooked = hasClosedPorts(after);
+  return {
+    removed: [...old].flatMap(([key, element]) => (fresh.has(key) ? [] : element)),
+    added: [...fresh].flatMap(([key, element]) => (old.has(key) ? [] : element)),
+    ...(isHooked !== hasClosedPorts(before) && { hooks: { chains: CLOSED_HOOKS, isHooked } }),
+  };
 }
 
-const keyed = (rules: PortSecurityRuleState): Map<string, NftSetElement> =>
-  new Map(
-    allElements(rules).map((element) => [
-      `${element.set} ${formatPortSecuritySetElement(element)}`,
-      encodePortSecuritySetElement(element),
-    ]),
-  );
+/** Returns the elements of `state` by a unique key, without those of the ports in `other`. */
+function keyElements(
+  state: PortSecurityRuleState,
+  other: PortSecurityRuleState,
+): Map<unknown, NftSetElement> {
+  // Ports and penalties are immutable, so an unchanged one is the same object in both states.
+  const ports = [...new Set(state.ports).difference(new Set(other.ports))];
+  const elements = new Map<unknown, NftSetElement>();
+  for (const element of listElements({ ...state, ports })) {
+    const key = `${element.set} ${formatPortSecuritySetElement(element)}`;
+    elements.set(key, encodePortSecuritySetElement(element));
+  }
+  // A renewed penalty is removed and added again, which restarts its timeout.
+  for (const penalty of state.penalties)
+    elements.set(penalty, encodePortSecuritySetElement(buildPenaltyElement(penalty)));
+  return elements;
+}
 
-const allElements = ({
+const listElements = ({
   ports,
   gateways,
   bridge,
@@ -598,8 +605,7 @@ const allElements = ({
   })),
 ];
 
-/** Returns an nftables set element that blocks a bridge port for `timeoutMs`. */
-export const buildTemporaryPortBlock = (port: string, timeoutMs: number): NftSetElement => ({
-  ...encodePortSecuritySetElement(buildPortNameSetElement('closed', port)),
-  timeoutMs,
+const buildPenaltyElement = ({ name }: PortPenalty): PortSecuritySetElement => ({
+  ...buildPortNameSetElement('closed', name),
+  timeoutMs: PENALTY_MS,
 });

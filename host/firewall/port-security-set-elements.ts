@@ -32,25 +32,26 @@ interface KeyPart {
   readonly bytes: Uint8Array;
 }
 
-export interface PortSecuritySetElement {
-  readonly set: string;
+export interface PortSecuritySetElement extends Omit<NftSetElement, 'table' | 'key'> {
   readonly parts: readonly KeyPart[];
-  readonly comment?: string;
 }
 
-export const formatPortSecuritySetElement = ({ parts, comment }: PortSecuritySetElement): string =>
+export const formatPortSecuritySetElement = ({
+  parts,
+  comment,
+  timeoutMs,
+}: PortSecuritySetElement): string =>
   parts.map(({ text }) => text).join(' . ') +
+  (timeoutMs === undefined ? '' : ` timeout ${timeoutMs / 1000}s`) +
   (comment === undefined ? '' : ` comment ${JSON.stringify(comment)}`);
 
 export const encodePortSecuritySetElement = ({
-  set,
   parts,
-  comment,
+  ...element
 }: PortSecuritySetElement): NftSetElement => ({
+  ...element,
   table: BRIDGE_PORT_NFT_TABLE,
-  set,
   key: Buffer.concat(parts.map(({ bytes }) => bytes)),
-  ...(comment === undefined ? {} : { comment }),
 });
 
 const NAME_BYTES = 16;

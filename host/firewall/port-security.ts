@@ -7,23 +7,35 @@
 import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import type { PortSecurityReport } from '../../lib/api/status-report.ts';
 import { errorText, isResourceExhaustion } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import { type Ip, parseCidr } from '../../lib/core/ip.ts';
 import { parseMac } from '../../lib/core/mac.ts';
 import type { NftSetElementInfo } from '../../lib/core/nftables-types.ts';
+import type { HostFacts } from '../facts.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
-import { isWorkloadBridgePort, WORKLOAD_VETH_NAME_PREFIX } from '../linux/interface-names.ts';
-import type { AttachedWorkload } from '../linux/link-state.ts';
+import {
+  isVmBridgePort,
+  isWeaveBridgePort,
+  isWorkloadBridgePort,
+  WORKLOAD_VETH_NAME_PREFIX,
+} from '../linux/interface-names.ts';
+import type { AttachedWorkload, LinkState } from '../linux/link-state.ts';
 import type { PortTrafficCounters } from '../linux/netns-manager.ts';
-import type { ManagedNftTables, NftTableManager } from './nft-table-manager.ts';
+import type { KernelPlan } from '../reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../reconciler/reconciled-plan.ts';
+import type { Reconciler } from '../reconciler/reconciler.ts';
+import { TABLES } from './layout.ts';
 import { type GatewayPort, isAllowedSource } from './pod-source-rules.ts';
 import {
   type BridgeSnapshot,
-  buildTemporaryPortBlock,
-  diffPortSecurityRules,
+  buildPortSecurityTable,
+  diffPortSecurityElements,
   EMPTY_BRIDGE_SNAPSHOT,
+  PENALTY_MS,
+  type PortPenalty,
   type PortSecurityRuleState,
-  renderPortSecurityRuleset,
 } from './port-security-rules.ts';
 import {
   type DeviceSeenOnBridgePort,
@@ -35,8 +47,7 @@ import {
   type PodBridgePort,
 } from './port-security-set-elements.ts';
 
-/** How long a port stays blocked after it exceeds a traffic limit. */
-const PENALTY_MS = 10_000;
+const TRAFFIC_SAMPLE_INTERVAL_MS = 5000;
 
 type DropReason = PortSecurityReport['dropped'][number]['reason'];
 
@@ -46,103 +57,142 @@ interface DroppedSource {
   readonly address: Ip;
 }
 
+interface PortSecurityPlan extends KernelPlan, PortSecurityRuleState {}
+
+interface PortSecurityHost {
+  readonly reconciler: Pick<Reconciler, 'add'>;
+  readonly facts: Pick<HostFacts, 'podNames'>;
+}
+
 export class PortSecurity {
   readonly #context: HostNetworkContext;
-  readonly #managedTables: ManagedNftTables<PortSecurityRuleState>;
+  readonly #host: PortSecurityHost;
+  readonly #onRepaired: () => void;
+  /** Null until `setUp` has adopted the previous router's ports. */
+  #plan: ReconciledPlan<PortSecurityPlan> | null = null;
   /** The bridge ports of the pods on this host, keyed by interface name. */
   readonly #ports = new Map<string, PodBridgePort>();
-  /** The `NAMESPACE/NAME` of the pods that have a port, as far as known, keyed by pod ID. */
-  #podNames: ReadonlyMap<string, string> = new Map();
+  /** The ports as a fact. It lags while `add` lets other pods join a transaction. */
+  readonly #published = new OwnedFact<readonly PodBridgePort[]>(
+    [],
+    (a, b) => a.length === b.length && a.every((port, at) => port === b[at]),
+  );
+  /** The `NAMESPACE/NAME` of the previous router's gateway pods, keyed by pod ID. */
+  readonly #adoptedNames = new Map<string, string>();
   /** The callback that ends `waitUntilOpen`, by port. */
   readonly #openWaiters = new Map<string, () => void>();
-  /**
-   * The names of the bridge ports that were added since the last `reconcile` call. The next call
-   * may receive an interface list that predates these ports, and must not treat them as deleted.
-   */
-  #recentlyAddedPorts = new Set<string>();
   readonly #trafficMonitor = new PortTrafficLimitMonitor();
-  #penaltyEndMs = Number.NEGATIVE_INFINITY;
-  #lastTrafficCheckMs = 0;
-  #floodingPorts: string[] = [];
+  readonly #penalties = new OwnedFact<readonly PortPenalty[]>([]);
   /** Whether the kernel has ever accepted the table. It may lack support for bridge tables. */
-  #isInstalled = false;
-  #isOldNft = false;
-  #bridge = EMPTY_BRIDGE_SNAPSHOT;
-  /** Called whenever a pod's bridge port is added, removed or unblocked. */
-  onPortsChanged: () => void = () => {};
+  readonly #isInstalled = new OwnedFact(false);
+  readonly #isOldNft = new OwnedFact(false);
+  readonly #hasWorkloads = new OwnedFact(false);
+  readonly #bridge = new OwnedFact(EMPTY_BRIDGE_SNAPSHOT);
 
-  constructor(context: HostNetworkContext, filter: NftTableManager, onRepaired: () => void) {
+  constructor(context: HostNetworkContext, host: PortSecurityHost, onRepaired: () => void) {
     this.#context = context;
-    this.#managedTables = filter.manage({
-      tables: [{ family: 'bridge', name: BRIDGE_PORT_NFT_TABLE }],
-      debounceMs: 0,
-      rules: {
-        compile: () => this.#compile(),
-        renderAll: renderPortSecurityRuleset,
-        renderChange: diffPortSecurityRules,
-        adaptToError: (error) => this.#adaptToOldNft(error),
-      },
-      observer: {
-        onApplied: () => {
-          if (this.#isInstalled) return;
-          this.#isInstalled = true;
-          this.onPortsChanged();
-        },
-        onRepaired: ({ sinceMs }) => {
-          onRepaired();
-          const text = 'port security rules were modified by another program; restored them';
-          context.env.log.warn(text, { sinceMs });
-        },
-      },
-    });
-    this.#managedTables.handleSynced();
-    const what = 'the port security rules, which stop workloads from spoofing source addresses';
-    context.env.health.watch(() => this.#managedTables.findFailure('firewall/ports', what));
+    this.#host = host;
+    this.#onRepaired = onRepaired;
   }
 
   /**
-   * Applies the port security rules at startup. The pods' bridge ports are restored from the
-   * nftables table that the previous router process left in the kernel.
-   * @param present The names of all host interfaces, including those that are detached from the
-   *   bridge.
+   * Applies the port security rules at startup, and maintains them from then on. Idempotent.
    * @param attached Lists the workloads on the bridge. It is used to find pods that are missing
    *   from the table.
    */
-  async setUp(
-    present: ReadonlySet<string>,
-    attached: () => Promise<readonly AttachedWorkload[]>,
-    bridge = this.#bridge,
-  ): Promise<void> {
-    const { portSecurity: checksPods, expectNpc } = this.#context.config;
-    this.#bridge = bridge;
-    const stored = checksPods ? this.#storedPorts().filter(({ name }) => present.has(name)) : [];
-    const isUntracked = (name: string): boolean =>
+  async setUp(attached: () => Promise<readonly AttachedWorkload[]>): Promise<void> {
+    if (this.#plan !== null) return;
+    const { config, env } = this.#context;
+    if (config.portSecurity) await this.#adoptPorts(attached);
+    // The plan does not read the interfaces itself, so that a pod's start does not wait for that.
+    env.scheduler.follow("the bridge's ports", () => this.#readInterfaces()).catchUp();
+    env.scheduler.everyWhile(
+      () => this.#hasWorkloads.value,
+      TRAFFIC_SAMPLE_INTERVAL_MS,
+      'the traffic limit',
+      () => this.checkTraffic(),
+    );
+    // The plan ends with the reconciler, so it needs no scope.
+    this.#plan = this.#host.reconciler.add<PortSecurityPlan>(
+      { add: () => {} },
+      {
+        name: 'firewall/ports',
+        what: 'the port security rules, which stop workloads from spoofing source addresses',
+        tables: TABLES.portSecurity,
+        isOptional: true,
+        plan: () => this.#planTable(),
+        diffElements: diffPortSecurityElements,
+        adaptToError: (error) => this.#adaptToOldNft(error),
+        onApplied: (_plan, _previous, { isRepair }) => {
+          this.#isInstalled.value = true;
+          if (isRepair) this.#onRepaired();
+        },
+      },
+    );
+    await this.#settle();
+  }
+
+  /** Restores the pods' ports from the table that the previous router process left. */
+  async #adoptPorts(attached: () => Promise<readonly AttachedWorkload[]>): Promise<void> {
+    const { config, ip, netns } = this.#context;
+    const stored = this.#storedPorts();
+    const isUntracked = ({ name }: { readonly name: string }): boolean =>
       name.startsWith(WORKLOAD_VETH_NAME_PREFIX) && !stored.some((port) => port.name === name);
     // Adopt running pods that are missing from the nftables table, for example after an upgrade.
     // Their bridge ports start unblocked, so that their traffic is not interrupted.
     const untracked =
-      checksPods && expectNpc && [...present].some(isUntracked)
-        ? (await attached()).flatMap(toPodPorts).filter(({ name }) => isUntracked(name))
+      config.expectNpc && ip.links(netns.host).some(isUntracked)
+        ? (await attached()).flatMap(toPodPorts).filter(isUntracked)
         : [];
-    for (const port of [...stored, ...untracked]) {
-      this.#ports.set(port.name, expectNpc ? port : { ...port, isClosed: false });
-    }
     // Gateway pods keep their ranges even if the API server cannot name the pods now.
     const names = this.#listSetElements((list) => decodeCommentsByPort(list('gateways')));
-    this.#podNames = new Map(
-      stored.flatMap(({ name, pod }) => {
-        const podName = names?.get(name);
-        return podName === undefined || pod === '' ? [] : [[pod, podName]];
-      }),
-    );
-    this.#managedTables.start();
-    await this.#settle();
-    this.onPortsChanged();
+    for (const port of [...stored, ...untracked]) {
+      this.#ports.set(port.name, config.expectNpc ? port : { ...port, isClosed: false });
+      const podName = names?.get(port.name);
+      if (podName !== undefined && port.pod !== '') this.#adoptedNames.set(port.pod, podName);
+    }
+    this.#publish();
+  }
+
+  /** Describes the bridge, and forgets each port whose interface is gone, and not just detached. */
+  #readInterfaces(): void {
+    const { config, ip, netns } = this.#context;
+    const links = ip.links(netns.host);
+    const bridge = links.find(({ name }) => name === config.bridge);
+    if (bridge !== undefined) this.#bridge.value = describeBridge(bridge, links);
+    const present = new Set(links.map(({ name }) => name).filter(isWorkloadBridgePort));
+    this.#hasWorkloads.value = present.size > 0;
+    const gone = [...this.#ports.keys()].filter((name) => !present.has(name));
+    for (const name of gone) this.#ports.delete(name);
+    if (gone.length > 0) this.#publish();
+  }
+
+  #publish(): void {
+    this.#published.value = [...this.#ports.values()];
+  }
+
+  #planTable(): PortSecurityPlan {
+    const { config, env } = this.#context;
+    const ports = this.#published.value;
+    const state = {
+      ports,
+      // A port that waits for its network policies must not open when a penalty expires.
+      penalties: this.#penalties.value.filter(
+        ({ name, untilMs }) =>
+          !hasPassed(env.clock, untilMs) && !ports.some((it) => it.name === name && it.isClosed),
+      ),
+      gateways: this.#listGateways(),
+      bridge: this.#bridge.value,
+      isOldNft: this.#isOldNft.value,
+      isForPods: config.expectNpc,
+      allowsIpv6Routers: config.allowsIpv6Routers,
+    };
+    return { ...state, tables: [buildPortSecurityTable(state)] };
   }
 
   /**
-   * Allows a pod to send from its addresses on its bridge port. Call this before bringing the pod's
-   * interface up.
+   * Allows a pod to send from its addresses on its bridge port. Call this after creating the pod's
+   * interface, and before bringing it up.
    * @param waitForOthers Delays the transaction, so that other pods' ports can become part of it.
    * @throws {WeaveError} If the kernel rejects the update.
    */
@@ -150,48 +200,36 @@ export class PortSecurity {
     port: Omit<PodBridgePort, 'isClosed'>,
     waitForOthers?: () => Promise<void>,
   ): Promise<void> {
-    if (!this.#context.config.portSecurity) return;
+    const { portSecurity, expectNpc } = this.#context.config;
+    if (!portSecurity) return;
+    const isInstalled = this.#isInstalled.value;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
-    const isClosed = isSame ? known.isClosed : this.#context.config.expectNpc && this.#isInstalled;
+    const isClosed = isSame ? known.isClosed : expectNpc && isInstalled;
     this.#ports.set(port.name, { ...port, isClosed });
-    this.#recentlyAddedPorts.add(port.name);
-    // If the kernel has never accepted the table, let the pod start without port security. `weave
-    // status` shows a fault in that case.
-    if (!this.#isInstalled) return;
-    await waitForOthers?.();
-    // Wait for the rules, because the pod must not start without them.
-    await this.#managedTables.settle();
-    this.onPortsChanged();
+    if (isInstalled) await waitForOthers?.();
+    this.#publish();
+    // The pod must not start without its rules, unless the kernel has never accepted the table.
+    // `weave status` shows a fault in that case.
+    if (isInstalled) await this.#plan?.settle();
   }
 
   /** Removes a pod's port. Call this after the interface has been deleted. Idempotent. */
   async delete(name: string): Promise<void> {
     if (!this.#ports.delete(name)) return;
+    this.#publish();
     await this.#settle();
-    this.onPortsChanged();
   }
 
-  /** Returns the ports of local pods, or null if port security is disabled or not installed. */
+  /** A fact: the ports of local pods, or null if port security is disabled or not installed. */
   ports(): readonly PodBridgePort[] | null {
-    return this.#context.config.portSecurity && this.#isInstalled
-      ? [...this.#ports.values()]
-      : null;
+    const isActive = this.#context.config.portSecurity && this.#isInstalled.value;
+    return isActive ? this.#published.value : null;
   }
 
-  /** Whether `--pod-sources` names any pod, so that `namePods` must be called for each new port. */
+  /** Whether `--pod-sources` names any pod, so that `HostFacts.podNames` must name every pod. */
   get needsPodNames(): boolean {
     return this.#context.config.podSources.length > 0;
-  }
-
-  /**
-   * Applies the ranges of `--pod-sources` to the pods that it names.
-   * @param names The `NAMESPACE/NAME` of local pods, keyed by pod ID. Other pods keep their names.
-   */
-  async namePods(names: ReadonlyMap<string, string>): Promise<void> {
-    const present = new Set([...this.#ports.values()].map(({ pod }) => pod));
-    this.#podNames = new Map([...this.#podNames, ...names].filter(([pod]) => present.has(pod)));
-    await this.#settle();
   }
 
   /** Returns the sources that pods have recently used, and still may not use. */
@@ -210,8 +248,9 @@ export class PortSecurity {
   #listGateways(): GatewayPort[] {
     const { podSources, ipam } = this.#context.config;
     const overlay = [ipam?.universe, ipam?.ipv6Range].flatMap((range) => range ?? []);
-    return [...this.#ports.values()].flatMap(({ name, mac, pod }) => {
-      const podName = this.#podNames.get(pod);
+    const names = this.#host.facts.podNames.value;
+    return this.#published.value.flatMap(({ name, mac, pod }) => {
+      const podName = names.get(pod) ?? this.#adoptedNames.get(pod);
       if (podName === undefined) return [];
       const ranges = podSources.flatMap((source) => (source.pod === podName ? source.range : []));
       return ranges.length === 0 ? [] : { name, mac, podName, ranges, overlay };
@@ -224,11 +263,9 @@ export class PortSecurity {
    */
   openPorts(ports: readonly PodBridgePort[]): void {
     const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
-    if (closed.length === 0) return;
     for (const port of closed) this.#ports.set(port.name, { ...port, isClosed: false });
     for (const { name } of closed) this.#openWaiters.get(name)?.();
-    this.#managedTables.handleChange();
-    this.onPortsChanged();
+    if (closed.length > 0) this.#publish();
   }
 
   /**
@@ -237,7 +274,7 @@ export class PortSecurity {
    * @throws {WeaveError} If the kernel rejects the update, or the router is stopping.
    */
   async waitUntilOpen(name: string, timeoutMs: number): Promise<boolean> {
-    if (!this.#isInstalled || !this.#ports.has(name)) return true;
+    if (!this.#isInstalled.value || !this.#ports.has(name)) return true;
     if (this.#ports.get(name)?.isClosed) {
       await waitAtMost(
         new Promise<void>((resolve) => this.#openWaiters.set(name, resolve)),
@@ -246,81 +283,32 @@ export class PortSecurity {
       this.#openWaiters.delete(name);
     }
     const isOpen = this.#ports.get(name)?.isClosed === false;
-    await this.#managedTables.settle();
+    await this.#plan?.settle();
     return isOpen;
   }
 
-  /**
-   * Removes the rules for bridge ports that no longer exist, and temporarily blocks ports that
-   * exceed the traffic limits. Call this every few seconds.
-   * @param present The names of all host interfaces.
-   */
-  async reconcile(present: ReadonlySet<string>, bridge = this.#bridge): Promise<void> {
-    this.#bridge = bridge;
-    const recent = this.#recentlyAddedPorts;
-    this.#recentlyAddedPorts = new Set();
-    const gone = [...this.#ports.keys()].filter((name) => !present.has(name) && !recent.has(name));
-    for (const name of gone) this.#ports.delete(name);
-    if (gone.length > 0) this.onPortsChanged();
-    if (this.#floodingPorts.length === 0) this.checkTraffic();
-    const flooding = this.#floodingPorts.splice(0).filter((name) => present.has(name));
-    await this.#settle();
-    if (flooding.length > 0) this.#blockTemporarily(flooding);
-  }
-
-  /**
-   * Returns true if workload bridge ports exceed the traffic limits, which the next `reconcile` then
-   * blocks temporarily. A port is omitted if it is already blocked until its network policies are
-   * applied. Otherwise, the port would be unblocked too early when the temporary block expires.
-   */
-  checkTraffic(): boolean {
-    const { netns } = this.#context;
-    const traffic = netns.readPortTraffic(netns.host);
-    this.#lastTrafficCheckMs = traffic.atMs;
-    this.#floodingPorts = this.#trafficMonitor
-      .check(traffic)
-      .filter(isWorkloadBridgePort)
-      .filter((name) => this.#ports.get(name)?.isClosed !== true);
-    if (this.#floodingPorts.length === 0) return false;
-    this.#penaltyEndMs = traffic.atMs + PENALTY_MS;
-    return true;
-  }
-
-  #blockTemporarily(names: readonly string[]): void {
-    const { nft, netns, env } = this.#context;
-    try {
-      const added = names.map((name) => buildTemporaryPortBlock(name, PENALTY_MS));
-      nft.changeElements(netns.host, { removed: [], added });
-      const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
-      env.log.warn(text, { ports: names.join(' ') });
-    } catch (error) {
-      // Another program has probably just deleted the table. The rule enforcer will restore it.
-      env.log.debug('failed to block ports that exceeded the traffic limit', {
-        error: errorText(error),
-      });
-    }
-  }
-
-  #compile(): PortSecurityRuleState {
-    const ports = [...this.#ports.values()];
-    return {
-      ports,
-      gateways: this.#listGateways(),
-      bridge: this.#bridge,
-      isOldNft: this.#isOldNft,
-      hasClosedPorts:
-        ports.some(({ isClosed }) => isClosed) || this.#lastTrafficCheckMs < this.#penaltyEndMs,
-      isForPods: this.#context.config.expectNpc,
-      allowsIpv6Routers: this.#context.config.allowsIpv6Routers,
-    };
+  /** Temporarily blocks the workloads that have exceeded a traffic limit since the last call. */
+  checkTraffic(): void {
+    const { netns, env } = this.#context;
+    const flooding = this.#trafficMonitor
+      .check(netns.readPortTraffic(netns.host))
+      .filter(isWorkloadBridgePort);
+    if (flooding.length === 0) return;
+    const nowMs = env.clock.nowMs();
+    this.#penalties.value = [
+      ...this.#penalties.value.filter((it) => it.untilMs > nowMs && !flooding.includes(it.name)),
+      ...flooding.map((name) => ({ name, untilMs: nowMs + PENALTY_MS })),
+    ];
+    const text = 'workloads exceeded the traffic limit; blocking their ports for 10 s';
+    env.log.warn(text, { ports: flooding.join(' ') });
   }
 
   #adaptToOldNft(error: unknown): boolean {
     const text = errorText(error);
     // Older versions of `nft` reject the rules with one of these errors: 1.0.2 with "variable sized
     // data types", and 0.9.3 with "syntax error".
-    if (this.#isOldNft || !/variable sized data types|syntax error/.test(text)) return false;
-    this.#isOldNft = true;
+    if (this.#isOldNft.value || !/variable sized data types|syntax error/.test(text)) return false;
+    this.#isOldNft.value = true;
     const message = 'nft is older than 1.0.3, so pods cannot send ICMP errors or IPv6 packets';
     this.#context.env.log.info(message, { error: text });
     return true;
@@ -328,7 +316,7 @@ export class PortSecurity {
 
   /** Applies the rules. A failure is retried, and reported as a fault and by the barrier. */
   async #settle(): Promise<void> {
-    await this.#managedTables.settle().catch(() => {});
+    await this.#plan?.settle().catch(() => {});
   }
 
   /**
@@ -352,9 +340,9 @@ export class PortSecurity {
     return this.#listSetElements((list) => decodeDevicesSeenOnBridgePorts(list('nics'))) ?? [];
   }
 
-  /** The bridge's MTU, MAC address and external ports, as last passed to `setUp` or `reconcile`. */
+  /** The bridge's MTU, MAC address and external ports. It is a fact. */
   get bridge(): BridgeSnapshot {
-    return this.#bridge;
+    return this.#bridge.value;
   }
 
   /**
@@ -363,7 +351,7 @@ export class PortSecurity {
    */
   loopedPorts(): readonly string[] {
     const looped = this.#listSetElements((list) => decodePacketCountsByPort(list('looped')));
-    return this.#bridge.externalPorts.filter((port) => looped?.has(port));
+    return this.bridge.externalPorts.filter((port) => looped?.has(port));
   }
 
   #storedPorts(): readonly PodBridgePort[] {
@@ -407,6 +395,21 @@ export class PortSecurity {
       ],
     };
   }
+}
+
+function describeBridge(
+  { name, mtu, mac }: LinkState,
+  links: readonly LinkState[],
+): BridgeSnapshot {
+  const others = links.filter((link) => link.master === name && !isWeaveBridgePort(link.name));
+  const externalPorts = others.map((link) => link.name);
+  const hasPhysicalNetworks = !others.every(isVmBridgePort);
+  const elsewhere = links.filter(({ master }) => master !== null && master !== name);
+  const lans = new Set(
+    elsewhere.filter((link) => !isVmBridgePort(link)).map(({ master }) => master),
+  );
+  const lanPorts = elsewhere.filter(({ master }) => lans.has(master)).map(({ index }) => index);
+  return { mtu, mac, externalPorts, hasPhysicalNetworks, lanPorts };
 }
 
 /**

@@ -8,10 +8,6 @@ import {
   parsePod,
   parsePolicy,
 } from '../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import {
-  renderRuleset,
-  renderRulesetChange,
-} from '../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import { buildStartupRuleset } from '../../features/kubernetes/network-policy/compiler/ruleset.ts';
 import {
   decodePodPortsRecord,
@@ -22,6 +18,7 @@ import { DecodeError } from '../../lib/core/errors.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import { NetlinkWriter } from '../../lib/sys/netlink/netlink-message.ts';
 import { parseLoggedPackets } from '../../lib/sys/netlink/nflog-reader.ts';
+import { renderRuleset, renderRulesetChange } from '../support/policies/render.ts';
 import type { FuzzTarget } from './target.ts';
 
 const START = buildStartupRuleset({ bridge: 'weave', allowMulticast: true });

@@ -11,6 +11,7 @@ import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
 import type { Env } from '../../../lib/core/env.ts';
 import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
 import { WATCH_FAILED } from '../problems.ts';
 import { listResources } from './api-discovery.ts';
 import {
@@ -67,6 +68,7 @@ export class ResourceWatcher {
   readonly #env: WatcherEnv;
   readonly #loops: readonly WatchLoop[];
   readonly #aborter = new AbortController();
+  readonly #isSynced = new OwnedFact(false);
   #runningLoops: Promise<unknown> = Promise.resolve();
 
   constructor(client: KubernetesClient, kinds: readonly WatchedResource[], env: WatcherEnv) {
@@ -85,8 +87,9 @@ export class ResourceWatcher {
     });
   }
 
+  /** Whether every kind has been listed. It is a fact. */
   get isSynced(): boolean {
-    return this.#loops.every(({ reflector }) => reflector.isSynced);
+    return this.#isSynced.value;
   }
 
   /** The resource kinds whose objects may be out of date. */
@@ -155,6 +158,7 @@ export class ResourceWatcher {
         else reflector.handleFailure(failureReason(error), nowMs);
         if (error instanceof KubernetesApiError) reflector.postpone(error.retryAfterMs ?? 0);
       }
+      this.#isSynced.value = this.#loops.every((loop) => loop.reflector.isSynced);
       // Log the problem now, because nothing reads the list before the router has started.
       if (reflector.failureAt(this.#env.clock.nowMs()) !== null) this.#env.health.list();
     }

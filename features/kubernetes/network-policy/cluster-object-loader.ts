@@ -4,6 +4,7 @@
  * objects are not affected.
  */
 import type { HostContext } from '../../../host/context.ts';
+import { createFactMap } from '../../../lib/core/facts.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { truncateText } from '../../../lib/core/untrusted-text.ts';
 import type { ReflectorSink } from '../client/reflector.ts';
@@ -109,24 +110,16 @@ export class ClusterObjectLoader {
   readonly #context: HostContext;
   readonly #sources: WatchedClusterResources;
   readonly #cluster: ClusterState;
-  /** Called when the cluster state may have changed. */
-  readonly #onChange: () => void;
   /**
    * The Kubernetes objects that are currently invalid, keyed by resource kind and object name.
    * Apart from policies, it holds at most MAX_PROBLEMS entries.
    */
-  readonly #problems = new Map<string, ObjectProblem>();
+  readonly #problems = createFactMap<string, ObjectProblem>();
 
-  constructor(
-    context: HostContext,
-    sources: WatchedClusterResources,
-    cluster: ClusterState,
-    onChange: () => void,
-  ) {
+  constructor(context: HostContext, sources: WatchedClusterResources, cluster: ClusterState) {
     this.#context = context;
     this.#sources = sources;
     this.#cluster = cluster;
-    this.#onChange = onChange;
   }
 
   problems(): readonly InvalidKubernetesObjectReport[] {
@@ -163,7 +156,6 @@ export class ClusterObjectLoader {
       if (this.#recordProblem(kind, raw, parsed, lines < MAX_LINES)) lines += 1;
     }
     this.#cluster.replaceAll(kind, objects);
-    this.#onChange();
   }
 
   #set<K extends ClusterObjectKind>(kind: K, raw: unknown): void {
@@ -174,25 +166,23 @@ export class ClusterObjectLoader {
     }
     const parsed = parse(raw, this.#context.hostDeps.ipv6Mapping);
     this.#recordProblem(kind, raw, parsed, true);
-    const isChanged = parsed.ok
-      ? this.#cluster.set(kind, parsed.value)
-      : this.#removeFrom(kind, raw);
-    if (isChanged) this.#onChange();
+    if (parsed.ok) this.#cluster.set(kind, parsed.value);
+    else this.#removeFrom(kind, raw);
   }
 
   #remove(kind: ClusterObjectKind, raw: unknown): void {
     this.#problems.delete(problemKey(kind, objectName(raw)));
-    if (this.#removeFrom(kind, raw)) this.#onChange();
+    this.#removeFrom(kind, raw);
   }
 
   /**
    * Removes an object using only its metadata, so that even an object that fails to parse can be
    * removed.
    */
-  #removeFrom(kind: ClusterObjectKind, raw: unknown): boolean {
+  #removeFrom(kind: ClusterObjectKind, raw: unknown): void {
     const { name, namespace, uid, version } = readMetadata(raw);
     const isNamespaced = NAMESPACED.has(kind);
-    return this.#cluster.delete(kind, {
+    this.#cluster.delete(kind, {
       name,
       uid,
       version,

@@ -12,6 +12,8 @@ import {
   equalBytes,
 } from '../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
+import { announce, dependOn } from '../../../lib/core/facts.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import { type Cidr, type Ip, ipBytes, ipFromBytes } from '../../../lib/core/ip.ts';
 import { formatIpv4, type Ipv4 } from '../../../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
@@ -36,8 +38,6 @@ const NAME = /^[\w.:/-]{0,400}$/;
 interface PodAddressExchangeDeps {
   readonly nodeName: string;
   readonly cluster: ClusterState;
-  /** Called when the cluster state has changed. */
-  readonly onChange: () => void;
   /** Called with addresses that have passed to a new pod on another node. */
   readonly onRemoteReuse: (addresses: ReadonlySet<Ip>) => void;
 }
@@ -52,8 +52,6 @@ export class PodAddressExchange {
   readonly #applied = new Map<PeerName, PodPortsRecord>();
   #localPorts: readonly PortOwnership[] = [];
   #published: Uint8Array = WITHDRAWN;
-  /** The nodes' revision at the last call of `handleClusterChange`. */
-  #nodesRevision = -1;
 
   constructor(context: FeatureContext, deps: PodAddressExchangeDeps) {
     this.#context = context;
@@ -73,6 +71,7 @@ export class PodAddressExchange {
     this.#context.mesh.records.subscribe(HOST_RECORD_TYPE.podPorts, {
       decode: decodePodPortsRecord,
       onRecords: (peer, [record]) => {
+        if (record === undefined || !this.#received.has(peer)) announce(this.#received);
         if (record === undefined) this.#received.delete(peer);
         else this.#received.set(peer, record);
         this.#apply(peer);
@@ -80,17 +79,11 @@ export class PodAddressExchange {
     });
   }
 
-  /** Follows changes of the topology and of the IPAM ranges. Call this every second. */
+  /** Brings the cluster state up to date with the peers, the nodes and the IPAM ranges (facts). */
   check(): void {
+    dependOn(this.#received);
     for (const peer of this.#received.keys()) this.#apply(peer);
     this.#updatePodRanges();
-  }
-
-  /** Updates the pod ranges if the nodes have changed. */
-  handleClusterChange(): void {
-    const { cluster } = this.#deps;
-    if (cluster.revisions.nodes !== this.#nodesRevision) this.#updatePodRanges();
-    this.#nodesRevision = cluster.revisions.nodes;
   }
 
   /** Publishes this node's pod ports. `ports` is null if the router does not track them. */
@@ -108,9 +101,12 @@ export class PodAddressExchange {
     mesh.records.publish(HOST_RECORD_TYPE.podPorts, 0, content);
   }
 
-  /** Reports whether a local port must stay blocked, because another pod just had its address. */
-  isHeldDown(port: PortOwnership): boolean {
-    return this.#reuse.isHeldDown(port, this.#context.env.clock.nowMs());
+  /** A fact: whether a local port must stay blocked, because another pod just had its address. */
+  isHeldDown({ pod, addresses }: PortOwnership): boolean {
+    const { clock } = this.#context.env;
+    return addresses.some(
+      (address) => !hasPassed(clock, this.#reuse.releasedAtMs(address, pod) + HOLD_DOWN_MS),
+    );
   }
 
   /**
@@ -133,7 +129,7 @@ export class PodAddressExchange {
 
   #apply(peer: PeerName): void {
     const { mesh, env } = this.#context;
-    const { cluster, onChange, onRemoteReuse } = this.#deps;
+    const { cluster, onRemoteReuse } = this.#deps;
     const received = this.#received.get(peer);
     // A record from the peer's previous run is ignored. Weave Net 2 would never replace it.
     const isValid =
@@ -149,7 +145,6 @@ export class PodAddressExchange {
       const all = [...this.#applied.values()].filter(({ nodeName }) => nodeName === name);
       cluster.setRemotePorts(name, all.length === 0 ? null : all.flatMap(({ ports }) => ports));
     }
-    onChange();
     const nowMs = env.clock.nowMs();
     const reused = this.#reuse.update(previous?.ports ?? [], record?.ports ?? [], nowMs);
     if (reused.size > 0) onRemoteReuse(reused);
@@ -157,7 +152,7 @@ export class PodAddressExchange {
 
   #updatePodRanges(): void {
     const { ipam, hostDeps } = this.#context;
-    const { cluster, onChange } = this.#deps;
+    const { cluster } = this.#deps;
     if (ipam === null) return;
     // The ranges are in ascending order. There are none before the initial split.
     const ranges = ipam.client.status().entries;
@@ -169,7 +164,7 @@ export class PodAddressExchange {
       else podRanges.push({ start: token, end: token + size });
     }
     const cidrs = ranges.length === 0 ? [ipam.universe] : podRanges.flatMap(splitIntoCidrs);
-    if (cluster.setPodRanges(hostDeps.ipv6Mapping.withDerived(cidrs))) onChange();
+    cluster.setPodRanges(hostDeps.ipv6Mapping.withDerived(cidrs));
   }
 
   /** Reports whether a peer is known not to be a node. A node's nickname is its node name. */
@@ -216,23 +211,21 @@ class AddressReuseTracker {
     }
     const reused = [...newOwners].filter(
       ([address, pod]) =>
-        oldOwners.get(address) !== pod && this.#msSinceOtherOwner(address, pod, nowMs) < MEMORY_MS,
+        oldOwners.get(address) !== pod && nowMs < this.releasedAtMs(address, pod) + MEMORY_MS,
     );
     return new Set(reused.map(([address]) => address));
   }
 
   release(address: Ip, pod: string, nowMs: number): void {
     this.#released.set(address, { pod, atMs: nowMs });
+    announce(this, address);
   }
 
-  /** Reports whether other nodes may still take one of the port's addresses for another pod's. */
-  isHeldDown({ pod, addresses }: PortOwnership, nowMs: number): boolean {
-    return addresses.some((address) => this.#msSinceOtherOwner(address, pod, nowMs) < HOLD_DOWN_MS);
-  }
-
-  #msSinceOtherOwner(address: Ip, pod: string, nowMs: number): number {
+  /** Returns when a pod other than `pod` last released the address, or -Infinity. */
+  releasedAtMs(address: Ip, pod: string): number {
+    dependOn(this, address);
     const released = this.#released.get(address);
-    return released === undefined || released.pod === pod ? Infinity : nowMs - released.atMs;
+    return released === undefined || released.pod === pod ? -Infinity : released.atMs;
   }
 }
 

@@ -16,18 +16,21 @@ import { DroppedPacketReader } from '../../../host/filter/dropped-packet-reader.
 import { DROP_NFLOG_GROUP } from '../../../host/filter/filter-rule.ts';
 import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.ts';
 import { TABLES } from '../../../host/firewall/layout.ts';
-import type { ManagedNftTables } from '../../../host/firewall/nft-table-manager.ts';
 import {
   deriveLinkLocalAddress,
   type PodBridgePort,
 } from '../../../host/firewall/port-security-set-elements.ts';
+import type { KernelPlan, TableWrite } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
 import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.ts';
-import { errorText } from '../../../lib/core/errors.ts';
+import { memoise } from '../../../lib/core/caches.ts';
+import { errorCode } from '../../../lib/core/errors.ts';
+import { OwnedFact, untracked } from '../../../lib/core/facts.ts';
+import type { Follower } from '../../../lib/core/io/follower.ts';
 import { type Ip, ipFromBytes } from '../../../lib/core/ip.ts';
 import { ReportMetrics } from '../../../lib/core/metrics.ts';
 import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
-import { PROTECTION_FAILED } from '../../../lib/core/problems.ts';
 import { cacheResult } from '../../../lib/core/promises.ts';
 import type { FeatureContext } from '../../../workloads/context.ts';
 import type { KubernetesApiRequest } from '../client/client.ts';
@@ -42,16 +45,11 @@ import type { PodPort as PolicyPort } from './compiler/cluster-objects.ts';
 import { type ClusterObjectKind, ClusterState } from './compiler/cluster-state.ts';
 import { PolicyCompiler } from './compiler/compiler.ts';
 import {
+  buildPolicyTables,
   DELETE_BRIDGE_TABLE_SCRIPT,
   NFT_FIB_SUPPORT_TEST_SCRIPT,
-  renderRuleset,
-  renderRulesetChange,
 } from './compiler/render-ruleset.ts';
-import {
-  buildStartupRuleset,
-  type LocalTrafficMatchMethod,
-  type Ruleset,
-} from './compiler/ruleset.ts';
+import { buildStartupRuleset, type LocalTrafficMatchMethod } from './compiler/ruleset.ts';
 import { DropLog } from './drop-log.ts';
 import { DuplicateAddressFinder } from './duplicate-addresses.ts';
 import { explainRequest } from './explain-request.ts';
@@ -98,6 +96,11 @@ export type PolicyContext = FeatureContext<
   ReturnType<typeof buildNetworkPolicyConfig> & { readonly noMasqLocal: boolean }
 >;
 
+interface PolicyPlan extends KernelPlan {
+  /** The blocked ports that may open once the kernel has the tables. */
+  readonly portsToOpen: readonly PolicyPort[];
+}
+
 export class PolicyService {
   /** The resource kinds to watch for the lifetime of the process. */
   readonly watchedResources: readonly WatchedResource[];
@@ -124,25 +127,20 @@ export class PolicyService {
   readonly #loader: ClusterObjectLoader;
   readonly #warnings: PolicyWarningReporter;
   /** The policies of unsupported kinds that the last successful scan found. */
-  #unenforcedPolicies: readonly PolicyWarning[] = [];
+  readonly #unenforcedPolicies = new OwnedFact<readonly PolicyWarning[]>([]);
   readonly #dropLog: DropLog;
   readonly #dropReader: DroppedPacketReader;
   readonly #conntrackFlusher: ConntrackFlusher;
   readonly #podAddresses: PodAddressExchange;
   #clusterWatch: ResourceWatcher | null = null;
-  #managedTables: ManagedNftTables<Ruleset> | null = null;
-  /**
-   * Maps each pod bridge port, as reported by the port security module, to the equivalent object
-   * that is passed to the policy compiler.
-   */
-  #ports: ReadonlyMap<PodBridgePort, PolicyPort> = new Map();
-  #localTrafficMatch: LocalTrafficMatchMethod | null = null;
+  #plan: ReconciledPlan<PolicyPlan> | null = null;
+  /** Copies the pods' bridge ports into the cluster state. */
+  #portFollower: Follower | null = null;
+  readonly #localTrafficMatch = new OwnedFact<LocalTrafficMatchMethod | null>(null);
+  /** Whether the cluster state has been complete at least once. */
+  readonly #hasSynced = new OwnedFact(false);
   /** Whether the cluster's policies have been applied at least once since `start`. */
   #isEnforcing = false;
-  /** Whether the watch was synced when the rules were last scheduled for compilation. */
-  #wasSynced = false;
-  /** Whether a new pod's port is waiting only for the hold-down of a reused address to end. */
-  #hasHeldDownPorts = false;
   /** When the current series of refused pods began and was last extended. */
   #refusals: { readonly firstMs: number; readonly lastMs: number } | null = null;
 
@@ -155,9 +153,7 @@ export class PolicyService {
     this.#isSecondNetwork = config.kubernetes?.isSecondNetwork ?? false;
     this.#cluster = new ClusterState(nodeName);
     const sources = this.#isSecondNetwork ? SECONDARY_NETWORK_RESOURCES : PRIMARY_NETWORK_RESOURCES;
-    this.#loader = new ClusterObjectLoader(context, sources, this.#cluster, () =>
-      this.#handleChange(),
-    );
+    this.#loader = new ClusterObjectLoader(context, sources, this.#cluster);
     this.watchedResources = (Object.keys(sources) as ClusterObjectKind[]).flatMap((kind) => {
       const { path, isOptional = false } = sources[kind];
       return path === null ? [] : { path, isOptional, sink: this.#loader.sink(kind) };
@@ -176,13 +172,9 @@ export class PolicyService {
     this.#podAddresses = new PodAddressExchange(context, {
       nodeName,
       cluster: this.#cluster,
-      onChange: () => this.#managedTables?.handleChange(),
       onRemoteReuse: (addresses) => this.#flushRemoteAddresses(addresses),
     });
     env.health.watch(() => describePolicyWarnings(this.#policyWarnings()));
-    env.health.watch(() =>
-      this.#rulesError === null ? null : PROTECTION_FAILED.create('policies', this.#rulesError),
-    );
     env.health.watch(() => this.#findBlockedPods());
     const registry = new Registry();
     this.#registerMetrics(registry);
@@ -202,62 +194,54 @@ export class PolicyService {
    * @param watch A running watch that includes `watchedResources`.
    */
   async start(watch: ResourceWatcher): Promise<void> {
-    const { config, host, ipam, scope, env } = this.#context;
-    const { bridge, allowMulticast } = config;
-    const { health, log, scheduler } = env;
+    const { config, host, hostDeps, ipam, scope, env } = this.#context;
+    const { health, scheduler } = env;
     const compiler = new PolicyCompiler(this.#cluster, this.#nodeName, {
-      allowMulticast,
+      allowMulticast: config.allowMulticast,
       podSubnet: ipam?.defaultSubnet,
     });
     scope.add('network policies', () => this.stop());
     this.#clusterWatch = watch;
     await this.#checkIpvs();
     this.#podAddresses.start();
-    this.#managedTables = host.nftTables.manage<Ruleset>({
-      tables: TABLES.networkPolicies,
-      rules: {
-        start: () =>
-          buildStartupRuleset({
-            bridge,
-            allowMulticast,
-            localTrafficMatch: this.#localTrafficMatch,
-          }),
-        compile: () => ({ ...compiler.compile(), localTrafficMatch: this.#localTrafficMatch }),
-        renderAll: renderRuleset,
-        renderChange: (before, after) => renderRulesetChange(before, after) || null,
-      },
-      observer: {
-        onApplied: ({ state, full, waitedMs }) => {
-          if (full !== null) {
-            this.#counters[full ? 'fullApplies' : 'changeApplies'] += 1;
-            this.#enforcementDelays.observe(waitedMs / 1000);
-          }
-          this.#handleApplied(state);
-        },
-        onFailed: ({ code }) => {
-          const key = this.#failures.has(code) || this.#failures.size < MAX_CODES ? code : 'other';
-          this.#failures.set(key, (this.#failures.get(key) ?? 0) + 1);
-          // Log the problem now, because the retry may succeed before the list is read.
-          health.list();
-        },
-        onRepaired: ({ sinceMs }) => {
-          this.#counters.repairs += 1;
-          log.warn('restored network policy rules that another program had changed', { sinceMs });
-        },
-      },
+    scheduler.follow("the other nodes' pod addresses", () => {
+      this.#podAddresses.check();
+      // The first rules must have the pod ranges, which depend on the nodes.
+      if (watch.isSynced) this.#hasSynced.value = true;
     });
-    host.portSecurity.onPortsChanged = () => this.#updatePorts();
-    this.#updatePorts();
+    this.#portFollower = scheduler.follow("this node's pod addresses", () => {
+      const ports = host.portSecurity.ports();
+      // Publish first, while the cluster state still shows each address with its former pod.
+      untracked(() => this.#podAddresses.publish(ports));
+      this.#cluster.setPorts(ports?.map(policyPort) ?? null);
+    });
+    this.#portFollower.catchUp();
     if (this.#cluster.ports === null) {
       // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
       // earlier router process left. The port names in that table may now belong to other pods.
       // Ignore errors, because some kernels don't support bridge tables.
-      await host.nftTables.apply(DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
+      await hostDeps.nft.apply(hostDeps.netns.host, DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
-    this.#managedTables.start();
-    this.#handleChange();
-    scheduler.every(1000, 'network policies', () => this.check());
-    scheduler.every(1000, 'network policy warnings', () => this.reportWarnings());
+    this.#plan = host.reconciler.add<PolicyPlan>(scope, {
+      name: 'policies',
+      what: 'the network policy rules',
+      tables: TABLES.networkPolicies,
+      // No request may wait for the first plan, because the API server can be down for hours.
+      isOptional: true,
+      plan: () => this.#planRules(compiler),
+      onApplied: (plan, _previous, write) => this.#handleApplied(plan, write),
+    });
+    this.#countFailures(this.#plan);
+    // A failure is retried, and reported as a problem.
+    await this.#plan.settle().catch(() => {});
+    scheduler.every(1000, 'dropped connections', () => this.#dropReader.poll());
+    scheduler.every(1000, 'the IPVS module', () => this.#checkIpvs());
+    scheduler.everyWhile(
+      () => this.#policyWarnings().length > 0,
+      1000,
+      'network policy warnings',
+      () => this.reportWarnings(),
+    );
     const duplicates = new DuplicateAddressFinder();
     health.watch(() => duplicates.problems);
     scheduler.every(SCAN_INTERVAL_MS, 'pod addresses', () => duplicates.scan(this.#cluster));
@@ -269,18 +253,52 @@ export class PolicyService {
     );
   }
 
-  /**
-   * Processes the packets that the kernel has logged as dropped. It also updates the rules after
-   * the changes that no event reports. Call this every second.
-   */
-  async check(): Promise<void> {
-    this.#dropReader.poll();
-    this.#podAddresses.check();
-    if (this.#hasHeldDownPorts) this.#managedTables?.handleChange();
-    // The watch is shared with other features. If one of their resource kinds is the last to be
-    // listed, the watch becomes synced without a change to any policy object.
-    if (this.#isSynced && !this.#wasSynced) this.#handleChange();
-    if (await this.#checkIpvs()) this.#managedTables?.handleChange();
+  #planRules(compiler: PolicyCompiler): PolicyPlan {
+    const { bridge, allowMulticast } = this.#context.config;
+    const isProvisional = !this.#hasSynced.value;
+    const ruleset = isProvisional
+      ? buildStartupRuleset({ bridge, allowMulticast })
+      : compiler.compile();
+    return {
+      tables: buildPolicyTables({ ...ruleset, localTrafficMatch: this.#localTrafficMatch.value }),
+      isProvisional,
+      portsToOpen: this.#listOpenable(ruleset.portsToOpen),
+    };
+  }
+
+  /** New pods stay blocked while some policies are unknown, or their address is held down. */
+  #listOpenable(ports: readonly PolicyPort[]): PolicyPort[] {
+    return this.#isSynced ? ports.filter((port) => !this.#podAddresses.isHeldDown(port)) : [];
+  }
+
+  #handleApplied({ isProvisional, portsToOpen }: PolicyPlan, write: TableWrite): void {
+    const { host, env } = this.#context;
+    if (write.extent !== 'none') {
+      this.#counters[write.extent === 'full' ? 'fullApplies' : 'changeApplies'] += 1;
+      this.#enforcementDelays.observe(write.waitedMs / 1000);
+    }
+    if (write.isRepair) this.#counters.repairs += 1;
+    if (isProvisional || !this.#isSynced) return;
+    if (!this.#isEnforcing) env.log.info('cluster state synced; enforcing network policies');
+    this.#isEnforcing = true;
+    // A hold-down may have begun during the transaction.
+    const openable = new Set(this.#listOpenable(portsToOpen));
+    const ports = host.portSecurity.ports()?.filter((port) => openable.has(policyPort(port)));
+    if (!ports?.length) return;
+    this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
+    host.portSecurity.openPorts(ports);
+  }
+
+  #countFailures(plan: ReconciledPlan<PolicyPlan>): void {
+    let counted: unknown;
+    plan.guard(() => {
+      const { state } = plan;
+      if (state.kind !== 'failed' || state === counted) return;
+      counted = state;
+      const code = errorCode(state.error);
+      const key = this.#failures.has(code) || this.#failures.size < MAX_CODES ? code : 'other';
+      this.#failures.set(key, (this.#failures.get(key) ?? 0) + 1);
+    });
   }
 
   /**
@@ -293,7 +311,7 @@ export class PolicyService {
     if (client === undefined || this.#isSecondNetwork) return;
     const requestJson = (call: KubernetesApiRequest) =>
       client.requestJson({ ...call, timeoutMs: SCAN_TIMEOUT_MS });
-    this.#unenforcedPolicies = await findUnenforcedPolicies({ requestJson });
+    this.#unenforcedPolicies.value = await findUnenforcedPolicies({ requestJson });
   }
 
   /** Creates events for the policies that are not enforced as written. Call this every second. */
@@ -304,10 +322,9 @@ export class PolicyService {
 
   /** Stops updating the rules, but leaves them in force. */
   async stop(): Promise<void> {
-    await this.#managedTables?.stop();
-    this.#managedTables = null;
+    await Promise.all([this.#plan?.stop(), this.#portFollower?.stop()]);
+    this.#plan = null;
     this.#isEnforcing = false;
-    this.#context.host.portSecurity.onPortsChanged = () => {};
     this.#dropReader.close();
     this.#conntrackFlusher.close();
   }
@@ -329,6 +346,9 @@ export class PolicyService {
    * @throws {WeaveError} If the kernel rejects the update, or the router is stopping.
    */
   async admitPod(portName: string): Promise<string | null> {
+    // Skip the pauses. A failure is retried, and is the reason if the port stays closed.
+    this.#portFollower?.catchUp();
+    this.#plan?.settle().catch(() => {});
     if (await this.#context.host.portSecurity.waitUntilOpen(portName, ADMISSION_TIMEOUT_MS)) {
       this.#refusals = null;
       return null;
@@ -384,7 +404,7 @@ export class PolicyService {
       meshPort: config.port,
       dnsPort: config.dns?.listen.port ?? null,
       // The host firewall cannot prevent the source NAT of packets that IPVS forwards.
-      keepsPodSources: config.noMasqLocal && this.#localTrafficMatch === null,
+      keepsPodSources: config.noMasqLocal && this.#localTrafficMatch.value === null,
     };
     const [reply] = await Promise.all([
       explainRequest(context, this.#clusterWatch?.client, { from, to, port }),
@@ -403,7 +423,7 @@ export class PolicyService {
   }
 
   #policyWarnings(): PolicyWarning[] {
-    return [...this.#unenforcedPolicies, ...this.#loader.policyWarnings()];
+    return [...this.#unenforcedPolicies.value, ...this.#loader.policyWarnings()];
   }
 
   /**
@@ -414,54 +434,6 @@ export class PolicyService {
     return this.#clusterWatch?.isSynced === true;
   }
 
-  /** Why the last nftables transaction failed, or null if it succeeded. */
-  get #rulesError(): string | null {
-    const error = this.#managedTables?.lastError ?? null;
-    if (error === null) return null;
-    return `the network policy rules could not be applied: ${errorText(error)}`;
-  }
-
-  /** Schedules a recompilation of the rules after the cluster state has changed. */
-  #handleChange(): void {
-    this.#wasSynced = this.#isSynced;
-    this.#podAddresses.handleClusterChange();
-    if (this.#wasSynced) this.#managedTables?.handleSynced();
-    this.#managedTables?.handleChange();
-  }
-
-  #handleApplied({ closedBridge, portsToOpen }: Ruleset): void {
-    // If this was only the temporary ruleset that is used during startup, the cluster's policies
-    // are not in effect yet. The bridge ports of new pods must then stay blocked, as they must
-    // while some policies are unknown.
-    if (closedBridge !== null || !this.#isSynced) return;
-    if (!this.#isEnforcing) {
-      this.#context.env.log.info('cluster state synced; enforcing network policies');
-    }
-    this.#isEnforcing = true;
-    this.#openPorts(portsToOpen);
-  }
-
-  #updatePorts(): void {
-    const ports = this.#context.host.portSecurity.ports();
-    // Reuse the object for an unchanged port, so that the compiler can skip it.
-    this.#ports = new Map(ports?.map((port) => [port, this.#ports.get(port) ?? policyPort(port)]));
-    // Publish first, while the cluster state still shows each address with its former pod.
-    this.#podAddresses.publish(ports);
-    this.#cluster.setPorts(ports === null ? null : [...this.#ports.values()]);
-    this.#managedTables?.handleChange();
-  }
-
-  #openPorts(known: readonly PolicyPort[]): void {
-    const ready = [...this.#ports].flatMap(([port, converted]) =>
-      known.includes(converted) ? [port] : [],
-    );
-    const ports = ready.filter((port) => !this.#podAddresses.isHeldDown(port));
-    this.#hasHeldDownPorts = ports.length < ready.length;
-    if (ports.length === 0) return;
-    this.#conntrackFlusher.flush(new Set(ports.flatMap(({ addresses }) => addresses)));
-    this.#context.host.portSecurity.openPorts(ports);
-  }
-
   /** Keeps a new pod on another node from inheriting connections to this node's pods. */
   #flushRemoteAddresses(addresses: ReadonlySet<Ip>): void {
     const { policies, clusterPolicies } = this.#cluster;
@@ -469,27 +441,21 @@ export class PolicyService {
       this.#conntrackFlusher.flush(addresses);
   }
 
-  /**
-   * Checks whether the IPVS kernel module is loaded, and returns true if that has changed since the
-   * last call. Polling is necessary because the module can be loaded at any time without
-   * notification.
-   */
-  async #checkIpvs(): Promise<boolean> {
-    const { host, hostDeps } = this.#context;
-    const hasIpvs = hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) !== null;
-    if (hasIpvs === (this.#localTrafficMatch !== null)) return false;
-    if (!hasIpvs) this.#localTrafficMatch = null;
-    else {
-      const test = host.nftTables.apply(NFT_FIB_SUPPORT_TEST_SCRIPT);
-      this.#localTrafficMatch = await test.then(
+  /** Polling is necessary, because the module can be loaded at any time without notification. */
+  async #checkIpvs(): Promise<void> {
+    const {
+      env,
+      hostDeps: { nft, netns, sysctl },
+    } = this.#context;
+    const match = this.#localTrafficMatch;
+    if (sysctl.read(netns.host, IPVS_SYSCTL) === null) match.value = null;
+    else if (match.value === null) {
+      match.value = await nft.apply(netns.host, NFT_FIB_SUPPORT_TEST_SCRIPT).then(
         () => 'addresses',
         () => 'sockets',
       );
-      this.#context.env.log.info(
-        'detected IPVS; also enforcing network policies on IPVS Service traffic',
-      );
+      env.log.info('detected IPVS; also enforcing network policies on IPVS Service traffic');
     }
-    return true;
   }
 
   #state(): Pick<NetworkPolicyReport, 'phase' | 'settled' | 'error'> {
@@ -497,11 +463,11 @@ export class PolicyService {
       phase:
         this.#isEnforcing && this.#isSynced
           ? 'enforcing'
-          : this.#managedTables === null
+          : this.#plan === null
             ? 'starting'
             : 'waiting',
-      settled: this.#managedTables?.isSettled ?? false,
-      error: this.#context.host.policyProblem ?? this.#rulesError,
+      settled: this.#hasSynced.value && this.#plan?.isSettled === true,
+      error: this.#context.host.policyProblem ?? this.#plan?.problem?.message ?? null,
     };
   }
 
@@ -525,7 +491,7 @@ export class PolicyService {
       },
       rules: { ...this.#counters, failures: Object.fromEntries(this.#failures) },
       problems: this.#loader.problems(),
-      unenforced: this.#unenforcedPolicies.map(({ message }) => message),
+      unenforced: this.#unenforcedPolicies.value.map(({ message }) => message),
       problemsSinceStart: this.#loader.problemsSinceStart,
       blocked: this.#dropLog.blockedCounts(),
       linesSuppressed: this.#dropLog.suppressedLineCount,
@@ -537,11 +503,10 @@ export class PolicyService {
   }
 }
 
-const policyPort = ({ name, pod, mac, addresses, isClosed }: PodBridgePort): PolicyPort => ({
-  name,
-  pod,
-  mac,
-  isClosed,
-  addresses,
-  linkLocal: ipFromBytes(deriveLinkLocalAddress(mac)),
-});
+/** An unchanged port keeps its object, so that the compiler can skip it. */
+const policyPort = memoise(
+  (port: PodBridgePort): PolicyPort => ({
+    ...port,
+    linkLocal: ipFromBytes(deriveLinkLocalAddress(port.mac)),
+  }),
+);

@@ -122,15 +122,19 @@ export class KubernetesNode {
     maintainHostsFile(context);
     watchNodeAddresses(context);
     const { client, kubernetes, host } = context;
-    const { portSecurity } = host;
+    const { portSecurity, facts } = host;
     const sources = new PodSourceMonitor({
       portSecurity,
+      facts,
       client,
       nodeName: kubernetes.nodeName,
       env,
     });
     env.health.watch(() => sources.problems);
-    env.scheduler.every(POD_SOURCES_INTERVAL_MS, 'pod sources', () => sources.check());
+    const hasPods = (): boolean => (portSecurity.ports() ?? []).length > 0;
+    env.scheduler.everyWhile(hasPods, POD_SOURCES_INTERVAL_MS, 'pod sources', () =>
+      sources.check(),
+    );
   }
 
   /** Lists this node in the ConfigMap, removes deleted nodes, and follows the password Secret. */

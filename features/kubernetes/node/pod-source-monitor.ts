@@ -4,6 +4,7 @@
  */
 
 import * as z from 'zod';
+import type { HostFacts } from '../../../host/facts.ts';
 import type { PortSecurity } from '../../../host/firewall/port-security.ts';
 import type { PodBridgePort } from '../../../host/firewall/port-security-set-elements.ts';
 import { nextBackoffMs } from '../../../lib/core/backoff.ts';
@@ -35,10 +36,8 @@ const podSchema = z.object({
 });
 
 interface PodSourceDeps {
-  readonly portSecurity: Pick<
-    PortSecurity,
-    'ports' | 'needsPodNames' | 'namePods' | 'droppedSources'
-  >;
+  readonly portSecurity: Pick<PortSecurity, 'ports' | 'needsPodNames' | 'droppedSources'>;
+  readonly facts: Pick<HostFacts, 'podNames'>;
   readonly client: JsonClient;
   readonly nodeName: string;
   readonly env: Pick<Env, 'clock' | 'log'>;
@@ -68,7 +67,10 @@ export class PodSourceMonitor {
 
   /** One problem for each bridge port whose packets were dropped in the last minutes. */
   get problems(): Problem[] {
-    return [...this.#dropped].map(([port, sources]) => this.#describe(port, sources));
+    const names = new Set(this.#deps.portSecurity.ports()?.map(({ name }) => name));
+    return [...this.#dropped].flatMap(([port, sources]) =>
+      names.has(port.name) ? this.#describe(port, sources) : [],
+    );
   }
 
   /**
@@ -92,7 +94,7 @@ export class PodSourceMonitor {
 
   /** Lists this node's pods if one of `ids` is due for a lookup. Returns whether it has done so. */
   async #lookUp(ids: readonly string[]): Promise<boolean> {
-    const { portSecurity, client, nodeName, env } = this.#deps;
+    const { facts, client, nodeName, env } = this.#deps;
     const nowMs = env.clock.nowMs();
     const due = [...new Set(ids)]
       .flatMap((id) => this.#pods.get(id) ?? [])
@@ -110,7 +112,6 @@ export class PodSourceMonitor {
         return [];
       },
     );
-    const names = new Map<string, string>();
     for (const { metadata } of listed) {
       const { annotations, ...identity } = metadata;
       const object = { apiVersion: 'v1', kind: 'Pod', ...identity };
@@ -120,12 +121,12 @@ export class PodSourceMonitor {
         nameOf(object),
       ]) {
         const pod = this.#pods.get(id);
-        if (pod === undefined) continue;
-        pod.object = object;
-        names.set(id, nameOf(object));
+        if (pod !== undefined) pod.object = object;
       }
     }
-    await portSecurity.namePods(names);
+    facts.podNames.value = new Map(
+      [...this.#pods].flatMap(([id, { object }]) => (object ? [[id, nameOf(object)]] : [])),
+    );
     return true;
   }
 

@@ -69,7 +69,12 @@ e2e(
     await becomes({ 80: false, 81: false });
     host.router?.kill('SIGCONT');
     const flushedMs = performance.now();
-    await waitFor('repair', LIMIT_MS, () => /restored network policy rules/.test(log()), 20);
+    await waitFor(
+      'repair',
+      LIMIT_MS,
+      () => /restored nftables rules that another program had changed.*policies/.test(log()),
+      20,
+    );
     t.diagnostic(
       `flush ruleset was repaired after ${Math.round(performance.now() - flushedMs)} ms`,
     );

@@ -16,13 +16,10 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import {
-  NFT_FIB_SUPPORT_TEST_SCRIPT,
-  renderRuleset,
-  renderRulesetChange,
-} from '../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { NFT_FIB_SUPPORT_TEST_SCRIPT } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import { Lab } from '../../support/lab/lab.ts';
 import { PolicyBridges } from '../../support/policies/kernel/bridges.ts';
+import { renderRuleset, renderRulesetChange } from '../../support/policies/render.ts';
 import { requireNetns, requireTool } from '../../support/requirements.ts';
 import { holdFor, waitFor } from '../../support/wait.ts';
 

@@ -15,18 +15,19 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import { renderRuleset } from '../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { renderTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import {
   type BridgePortRateLimits,
+  buildPortSecurityTable,
   EMPTY_BRIDGE_SNAPSHOT,
   type PortSecurityRuleState,
-  renderPortSecurityRuleset,
 } from '../../../host/firewall/port-security-rules.ts';
 import { parseCidr, parseIp } from '../../../lib/core/ip.ts';
 import { parseMac } from '../../../lib/core/mac.ts';
 import { e2e } from '../../support/e2e.ts';
 import type { Lab } from '../../support/lab/lab.ts';
 import { PodAgent } from '../../support/policies/kernel/agent.ts';
+import { renderRuleset } from '../../support/policies/render.ts';
 import {
   advertisement,
   BROADCAST,
@@ -48,11 +49,13 @@ import { waitFor } from '../../support/wait.ts';
 
 const LIMIT_MS = 20_000;
 const NODE = 'node1';
+const renderPorts = (state: PortSecurityRuleState, limits?: BridgePortRateLimits): string =>
+  renderTablesScript([buildPortSecurityTable(state, limits)]);
 const NO_PORTS: PortSecurityRuleState = {
   ports: [],
   gateways: [],
   bridge: EMPTY_BRIDGE_SNAPSHOT,
-  hasClosedPorts: false,
+  penalties: [],
   isForPods: false,
   isOldNft: false,
   allowsIpv6Routers: false,
@@ -105,10 +108,7 @@ class PortFixture {
       mac: parseMac(mac),
       addresses: [parseIp(ip)],
     }));
-    lab.nft(
-      fixture.host,
-      renderPortSecurityRuleset({ ...NO_PORTS, ports: filed, isForPods }, limits),
-    );
+    lab.nft(fixture.host, renderPorts({ ...NO_PORTS, ports: filed, isForPods }, limits));
     const cluster = clusterOf(fixture.pods, policy);
     cluster.setPorts(
       ports.map((port) => ({
@@ -338,7 +338,7 @@ e2e('broadcasts from a VM or NIC port are rate-limited', [], async (lab) => {
   const [near] = fixture.pods;
   const machine = await fixture.addOverlay('tap9');
   const bridge = { ...EMPTY_BRIDGE_SNAPSHOT, externalPorts: ['tap9'] };
-  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, bridge }, limits));
+  lab.nft(fixture.host, renderPorts({ ...NO_PORTS, bridge }, limits));
   const marks = Array.from({ length: 1000 }, () => fixture.mark());
   const macs = { from: machine.mac, to: BROADCAST };
   const frames = marks.map((mark) => ethernet(macs, 0x88b5, marked(mark)));
@@ -364,7 +364,7 @@ function allowGateway(lab: Lab, fixture: PortFixture, gateway: Pod): void {
     ranges: ['10.0.0.0/9', '192.0.2.1/32', 'fd00::/15'].map(parseCidr),
     overlay: ['10.36.0.0/16', 'fd00:36::/96'].map(parseCidr),
   };
-  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, ports, gateways: [allowed] }));
+  lab.nft(fixture.host, renderPorts({ ...NO_PORTS, ports, gateways: [allowed] }));
 }
 
 const familyOf = (address: string) => (address.includes(':') ? 'ipv6' : 'ip');
@@ -522,7 +522,7 @@ e2e(
       'frames from another host',
     );
     assert.deepEqual(await arrivals(mallory), [false, false, false, true]);
-    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
+    lab.nft(fixture.host, renderPorts({ ...NO_PORTS, allowsIpv6Routers: true }));
     assert.deepEqual(await arrivals(mallory), [true, true, true, true]);
   },
 );
@@ -544,7 +544,7 @@ e2e('a router advertisement with a VLAN 0 tag is dropped', [], async (lab) => {
   assert.deepEqual(await arrivals(near.mac, 134), [false, false, false, true, true]);
   const { stdout } = await lab.exec(near.netns, ['ip', '-6', 'route', 'show', 'default']);
   assert.equal(stdout, '');
-  lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
+  lab.nft(fixture.host, renderPorts({ ...NO_PORTS, allowsIpv6Routers: true }));
   assert.deepEqual(await arrivals(near.mac, 134), [true, true, true, true, true]);
 });
 
@@ -566,7 +566,7 @@ e2e(
       return fixture.arrivals(overlay, near, [{ mark, frames }]);
     };
     assert.deepEqual([await arrivals([]), await arrivals([0])], [[false], [false]]);
-    lab.nft(fixture.host, renderPortSecurityRuleset({ ...NO_PORTS, allowsIpv6Routers: true }));
+    lab.nft(fixture.host, renderPorts({ ...NO_PORTS, allowsIpv6Routers: true }));
     assert.deepEqual(await arrivals([0]), [true]);
   },
 );
@@ -601,7 +601,7 @@ e2e(
         ['unshare', '-m', 'sh', '-c', `mount --bind /dev/null /etc/protocols && ${script}`],
         { input },
       );
-    const ports = await withoutNames('nft -f -', renderPortSecurityRuleset(NO_PORTS));
+    const ports = await withoutNames('nft -f -', renderPorts(NO_PORTS));
     assert.equal(ports.code, 0, ports.stderr);
     const cluster = clusterOf([{ name: 'victim', ip: '10.36.0.1' }], {
       ingress: [{ ports: [{ protocol: 'UDP' }, { protocol: 'TCP', port: 80 }] }],

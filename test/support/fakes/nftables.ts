@@ -4,7 +4,7 @@ import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.ts'
 import type { NftTool } from '../../../host/linux/nft-tool.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
-import type { Reconciler } from '../../../host/reconciler/reconciler.ts';
+import { Reconciler } from '../../../host/reconciler/reconciler.ts';
 import type { Env } from '../../../lib/core/env.ts';
 import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
 import { fake } from '../context.ts';
@@ -43,6 +43,10 @@ export function withFakeNftables(env: Env, calls: Partial<NftTool>): HostDeps {
     },
   };
 }
+
+/** Returns a real reconciler for plans that have only tables. */
+export const createTableReconciler = (deps: HostDeps): Reconciler =>
+  new Reconciler({ ...deps, routes: fake({}), bootProtector: fake({}) });
 
 /** A reconciler that applies nothing, for the tests of a feature's other work. */
 export const IDLE_RECONCILER: Pick<Reconciler, 'add'> = {

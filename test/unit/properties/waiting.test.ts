@@ -214,7 +214,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
     async create(world) {
       const { deps, assertApplied } = createSlowHost(world);
       const security = new HostNetwork(hostNetworkContext(deps, HOST_OPTIONS)).portSecurity;
-      await security.setUp(new Set(), async () => []);
+      await security.setUp(async () => []);
       let count = 0;
       const add = async (name = `vethwepl${++count}`): Promise<string> => {
         const mac = parseMac('02:00:00:00:00:01');

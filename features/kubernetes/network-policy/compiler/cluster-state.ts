@@ -13,6 +13,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
+import { announce, dependOn } from '../../../../lib/core/facts.ts';
 import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.ts';
 import {
   type ClusterPolicy,
@@ -120,8 +121,9 @@ export class ClusterState {
     return this.#objects.namespaces;
   }
 
-  /** The cluster's nodes. Each key is a slash followed by the node's name. */
+  /** The cluster's nodes. Each key is a slash followed by the node's name. They are a fact. */
   get nodes(): ReadonlyMap<string, Node> {
+    dependOn(this, 'nodes');
     return this.#objects.nodes;
   }
 
@@ -136,9 +138,10 @@ export class ClusterState {
 
   /**
    * Pods and policies by namespace name. This includes namespaces whose Namespace object has not
-   * been received.
+   * been received. The compiler starts here, so reading this depends on the whole state as a fact.
    */
   get contentsByNamespace(): ReadonlyMap<string, NamespacePodsAndPolicies> {
+    dependOn(this);
     return this.#contentsByNamespace;
   }
 
@@ -164,6 +167,7 @@ export class ClusterState {
    * if an address has been reassigned to a new pod, it is immediately removed from the old pod.
    */
   setPorts(ports: readonly PodPort[] | null): void {
+    announce(this);
     this.#ports = ports === null ? null : indexPorts(ports);
     const open = ports?.filter(({ pod, isClosed }) => pod !== '' && !isClosed) ?? [];
     const names = open.map(({ name }) => name);
@@ -196,13 +200,12 @@ export class ClusterState {
     return this.#podRanges;
   }
 
-  /** Replaces `podRanges`. Returns false if they are unchanged. */
-  setPodRanges(ranges: readonly Cidr[]): boolean {
-    if (isDeepStrictEqual(ranges, this.#podRanges)) return false;
+  setPodRanges(ranges: readonly Cidr[]): void {
+    if (isDeepStrictEqual(ranges, this.#podRanges)) return;
     this.#podRanges = ranges;
     this.revisions.nodes += 1;
+    announce(this);
     for (const pod of this.#apiPods.values()) this.#refreshPod(pod);
-    return true;
   }
 
   #refreshPod(apiPod: Pod): void {
@@ -227,19 +230,14 @@ export class ClusterState {
     if (kind === 'namespaces') this.#reconcileDeletedPolicies();
   }
 
-  /**
-   * Adds or updates a Kubernetes object. Returns false if the object is a Node whose relevant
-   * fields are unchanged, and true otherwise. Such Node updates are common, because nodes report
-   * their status frequently.
-   */
-  set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): boolean {
+  /** Adds or updates an object. Most updates of a Node change none of the relevant fields. */
+  set<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): void {
     const known: ObjectIdentity | undefined = this.#objects[kind].get(key(object));
-    if (kind === 'nodes' && isDeepStrictEqual(known, object)) return false;
+    if (kind === 'nodes' && isDeepStrictEqual(known, object)) return;
     const before = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#put(kind, object);
     if (before !== undefined) this.#keepPod(before);
     if (kind === 'namespaces') this.#reconcileDeletedPolicies();
-    return true;
   }
 
   #put<K extends ClusterObjectKind>(kind: K, object: ClusterObjectTypes[K]): void {
@@ -357,21 +355,17 @@ export class ClusterState {
     this.#contentFor(kind, object)?.set(key(object), object);
   }
 
-  /**
-   * Deletes an object. Returns false if the object is unknown, or has been replaced by an object
-   * with a different UID.
-   */
-  delete(kind: ClusterObjectKind, object: ObjectIdentity): boolean {
+  /** Deletes an object, unless it has been replaced by an object with a different UID. */
+  delete(kind: ClusterObjectKind, object: ObjectIdentity): void {
     const all: Map<string, ObjectIdentity> = this.#objects[kind];
     const known = all.get(key(object));
-    if (known === undefined) return false;
-    if (object.uid !== '' && known.uid !== '' && object.uid !== known.uid) return false;
+    if (known === undefined) return;
+    if (object.uid !== '' && known.uid !== '' && object.uid !== known.uid) return;
     const pod = kind === 'pods' ? this.#apiPods.get(key(object)) : undefined;
     this.#remove(kind, known);
     if (pod !== undefined) this.#keepPod(pod);
     if (kind === 'policies') this.#keepPolicy(known as Policy, object.version);
     if (kind === 'namespaces') this.#reconcileDeletedPolicies();
-    return true;
   }
 
   #remove(kind: ClusterObjectKind, object: ObjectIdentity): void {
@@ -388,14 +382,16 @@ export class ClusterState {
   }
 
   /**
-   * Increments the revision counter for an object that is about to change. Returns the
+   * Announces that an object is about to change, and increments its revision counter. Returns the
    * per-namespace map that holds the object, or null if the object is cluster-scoped.
    */
   #contentFor(
     kind: ClusterObjectKind,
     { namespace = '' }: ObjectIdentity,
   ): Map<string, ObjectIdentity> | null {
+    announce(this);
     if (kind !== 'pods' && kind !== 'policies') {
+      announce(this, kind);
       this.revisions[kind] += 1;
       return null;
     }

@@ -1,5 +1,5 @@
 /**
- * Converts a ruleset to nftables tables, and renders them as one atomic `nft -f` transaction.
+ * Converts a ruleset to nftables tables.
  * Injection is impossible, because every string is generated here or validated by parse-objects.ts,
  * and Kubernetes object names never appear in the script.
  */
@@ -17,8 +17,6 @@ import {
   type NftSets,
   type NftTableSpec,
   renderDeleteTablesScript,
-  renderTableDiffScript,
-  renderTablesScript,
 } from '../../../../host/firewall/nft-table-spec.ts';
 import { dropUncounted } from '../../../../host/firewall/rule-syntax.ts';
 import { NODE_VETH } from '../../../../host/linux/interface-names.ts';
@@ -149,23 +147,11 @@ function buildBridgeFilterTable(
   };
 }
 
-/** Renders a script that replaces the tables completely. */
-export const renderRuleset = (ruleset: Ruleset): string => renderTablesScript(tablesOf(ruleset));
-
-/**
- * Renders a script that changes `before` into `after`. Returns an empty string if nothing has
- * changed.
- */
-export const renderRulesetChange = (before: Ruleset, after: Ruleset): string =>
-  renderTableDiffScript(tablesOf(before), tablesOf(after));
-
-const tablesOf = memoise((ruleset: Ruleset): NftTableSpec[] => {
+export function buildPolicyTables(ruleset: Ruleset): NftTableSpec[] {
   const { ports, allowMulticast } = ruleset;
-  // If ports are not tracked, do not even delete the bridge table, because the kernel may not
-  // support the nftables bridge family.
   if (ports === null) return [buildMainTable(ruleset)];
   return [buildMainTable(ruleset), buildBridgeFilterTable(ports, allowMulticast)];
-});
+}
 
 /** The compiler reuses the object of an unchanged chain, so each chain is rendered only once. */
 const chainSpecOf = memoise((chain: Chain): NftChainSpec => ({ rules: renderChainRules(chain) }));

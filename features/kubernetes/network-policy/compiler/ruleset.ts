@@ -156,7 +156,6 @@ export interface Ruleset {
 export function buildStartupRuleset(options: {
   readonly bridge: string;
   readonly allowMulticast: boolean;
-  readonly localTrafficMatch?: LocalTrafficMatchMethod | null;
 }): Ruleset {
   return {
     sets: new Map(),
@@ -164,7 +163,7 @@ export function buildStartupRuleset(options: {
     ingress: new Map(),
     egress: new Map(),
     allowMulticast: options.allowMulticast,
-    localTrafficMatch: options.localTrafficMatch ?? null,
+    localTrafficMatch: null,
     closedBridge: options.bridge,
     ports: null,
     portsToOpen: [],

@@ -5,15 +5,12 @@
  */
 
 import assert from 'node:assert/strict';
-import {
-  renderRuleset,
-  renderRulesetChange,
-} from '../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import type { Ruleset } from '../../../../features/kubernetes/network-policy/compiler/ruleset.ts';
 import { TABLES } from '../../../../host/firewall/layout.ts';
 import type { Lab } from '../../lab/lab.ts';
 import { runSync } from '../../shell.ts';
 import { generousTimeoutMs, holdFor } from '../../wait.ts';
+import { renderRuleset, renderRulesetChange } from '../render.ts';
 import { PodAgent } from './agent.ts';
 
 const DEADLINE_MS = 60_000;

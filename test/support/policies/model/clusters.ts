@@ -14,6 +14,7 @@ import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import { fc } from '../../fast-check.ts';
 import { loadVectors } from '../../vectors.ts';
+import { isChangedBy } from '../changes.ts';
 import {
   type ClusterModel,
   type ClusterPeerText,
@@ -87,12 +88,12 @@ function change(cluster: ClusterState, op: string, object: unknown, nodeOf: Node
   const isDelete = op.startsWith('delete');
   if (op.endsWith('Pod')) {
     const pod = podOf(object as CasePod, nodeOf);
-    if (isDelete) assert.ok(cluster.delete('pods', pod));
+    if (isDelete) assert.ok(isChangedBy(cluster, () => cluster.delete('pods', pod)));
     else cluster.set('pods', pod);
   } else if (op.endsWith('Namespace')) cluster.set('namespaces', namespaceOf(object));
   else if (isDelete) {
     const { metadata } = object as { metadata: { namespace: string; name: string } };
-    assert.ok(cluster.delete('policies', { ...metadata, uid: '' }));
+    assert.ok(isChangedBy(cluster, () => cluster.delete('policies', { ...metadata, uid: '' })));
   } else cluster.set('policies', value(parsePolicy(object)));
 }
 

@@ -3,9 +3,10 @@ import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
 import { NftScriptApplier } from '../../../../host/firewall/nft-script-applier.ts';
+import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
 import {
+  buildPortSecurityTable,
   EMPTY_BRIDGE_SNAPSHOT,
-  renderPortSecurityRuleset,
 } from '../../../../host/firewall/port-security-rules.ts';
 import { silentLogger } from '../../../../lib/core/log.ts';
 import { requireTool } from '../../../support/requirements.ts';
@@ -59,13 +60,15 @@ test('the nftables rules for bridge port security can be installed in a user nam
     ruleset = stdout;
   }, silentLogger);
   const flags = {
-    hasClosedPorts: false,
+    penalties: [],
     isForPods: true,
     isOldNft: false,
     allowsIpv6Routers: false,
   };
   await applier.apply(
-    renderPortSecurityRuleset({ ports: [], gateways: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
+    renderTablesScript([
+      buildPortSecurityTable({ ports: [], gateways: [], bridge: EMPTY_BRIDGE_SNAPSHOT, ...flags }),
+    ]),
   );
   assert.match(ruleset, /@dhcp-rates .* log group/);
   assert.match(ruleset, /goto unknown/);

@@ -11,8 +11,8 @@ import { buildHostTable } from '../../../../host/firewall/host-ruleset.ts';
 import { TABLES } from '../../../../host/firewall/layout.ts';
 import { renderTablesScript } from '../../../../host/firewall/nft-table-spec.ts';
 import {
+  buildPortSecurityTable,
   EMPTY_BRIDGE_SNAPSHOT,
-  renderPortSecurityRuleset,
 } from '../../../../host/firewall/port-security-rules.ts';
 import { TABLES_WITH_LOSSES } from '../../../../host/linux/nft-tool.ts';
 import { causesAt, DROP_CAUSES, type DropReasonAt } from '../../../../lib/core/drop-causes.ts';
@@ -45,12 +45,19 @@ function renderRules(): string[] {
     servers: [{ host: end.host, address: parseIp('10.32.0.2') }],
   });
   const published = { ...TABLES.publications[0], sets: {}, chains: buildTargetChains(plan) };
-  const portSecurity = renderPortSecurityRuleset({
-    ...{ ports: [], gateways: [], bridge: EMPTY_BRIDGE_SNAPSHOT, hasClosedPorts: true },
+  const portSecurity = buildPortSecurityTable({
+    ...{
+      ports: [],
+      gateways: [],
+      bridge: EMPTY_BRIDGE_SNAPSHOT,
+      penalties: [{ name: 'a', untilMs: 0 }],
+    },
     ...{ isForPods: true, isOldNft: false, allowsIpv6Routers: false },
   });
-  const others = renderTablesScript([buildHostTable(host), buildBridgeTable(host, []), published]);
-  return (portSecurity + others).split('\n').filter((line) => line.startsWith('add rule'));
+  const tables = [portSecurity, buildHostTable(host), buildBridgeTable(host, []), published];
+  return renderTablesScript(tables)
+    .split('\n')
+    .filter((line) => line.startsWith('add rule'));
 }
 
 test('each counted drop has a cause, and each loss has a counter in a table that is read', () => {

@@ -383,7 +383,6 @@ const podAddresses: Consumer = {
       {
         nodeName: 'n1',
         cluster,
-        onChange: () => {},
         onRemoteReuse: () => {},
       },
     );

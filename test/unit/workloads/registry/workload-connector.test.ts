@@ -5,7 +5,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NftTableManager } from '../../../../host/firewall/nft-table-manager.ts';
+import { HostFacts } from '../../../../host/facts.ts';
 import { PortSecurity } from '../../../../host/firewall/port-security.ts';
 import {
   derivePodVethName,
@@ -21,7 +21,7 @@ import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
 import { hostNetworkContext } from '../../../support/fakes/host-store.ts';
 import { netnsHandle } from '../../../support/fakes/netns-handle.ts';
-import { withFakeNftables } from '../../../support/fakes/nftables.ts';
+import { createTableReconciler, withFakeNftables } from '../../../support/fakes/nftables.ts';
 import { link } from '../../host/linux/links.ts';
 
 const handle = (inode: number): NetnsHandle => netnsHandle(null, inode);
@@ -157,11 +157,11 @@ test('20 concurrent pods share one nftables transaction, before which no port co
       events.push(`block ${added.filter(({ set }) => set === 'closed').length} ports`);
     },
   });
-  const tables = new NftTableManager(host);
-  t.after(() => tables.stop());
+  const reconciler = createTableReconciler(host);
+  t.after(() => reconciler.stop());
   const context = hostNetworkContext(host, { portSecurity: true, expectNpc: true });
-  const portSecurity = new PortSecurity(context, tables, () => {});
-  await portSecurity.setUp(new Set(), async () => []);
+  const portSecurity = new PortSecurity(context, { reconciler, facts: new HostFacts() }, () => {});
+  await portSecurity.setUp(async () => []);
   const links = new Map<NetnsHandle, LinkState>();
   const ip = {
     link: (netns: NetnsHandle) => links.get(netns) ?? null,

@@ -20,12 +20,13 @@ import { parsePod } from '../../../../../features/kubernetes/network-policy/comp
 import { describePolicyWarnings } from '../../../../../features/kubernetes/network-policy/policy-warning-reporter.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
 import { testContext } from '../../../../support/context.ts';
+import { isChangedBy } from '../../../../support/policies/changes.ts';
 
 const context = testContext({ hostDeps: { ipv6Mapping: new Ipv4ToIpv6Mapping(null) } });
 
 test('pod fields that network policies do not need are discarded when pods are listed', () => {
   const cluster = new ClusterState();
-  const intake = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster, () => {});
+  const intake = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster);
   const sink = intake.sink('pods');
   const kept: unknown[] = [];
   const replaceAll = (pods: readonly unknown[]): void => {
@@ -54,7 +55,7 @@ test('pod fields that network policies do not need are discarded when pods are l
 
 test("network policies with the policy-for annotation are enforced on the pods' secondary network addresses", () => {
   const cluster = new ClusterState();
-  const intake = new ClusterObjectLoader(context, SECONDARY_NETWORK_RESOURCES, cluster, () => {});
+  const intake = new ClusterObjectLoader(context, SECONDARY_NETWORK_RESOURCES, cluster);
   const interfaces = [{ interface: 'net1', mac: '02:00:00:00:00:07', ips: ['198.18.0.7'] }];
   const connected = buildPodConnectedCondition(interfaces);
   const pod = (name: string, conditions: object[], annotation = ''): object => ({
@@ -114,30 +115,19 @@ test("network policies with the policy-for annotation are enforced on the pods' 
 });
 
 test('deleting an object triggers a recompilation only if the object was known', () => {
-  let changes = 0;
-  const policies = new ClusterObjectLoader(
-    context,
-    PRIMARY_NETWORK_RESOURCES,
-    new ClusterState(),
-    () => changes++,
-  ).sink('policies');
+  const cluster = new ClusterState();
+  const policies = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster).sink(
+    'policies',
+  );
   const policy = { metadata: { name: 'a', namespace: 'x', uid: '1' }, spec: {} };
   policies.set(policy);
-  changes = 0;
-  policies.remove(policy);
-  assert.equal(changes, 1);
-  policies.remove(policy);
-  assert.equal(changes, 1);
+  const remove = (): boolean => isChangedBy(cluster, () => policies.remove(policy));
+  assert.deepEqual([remove(), remove()], [true, false]);
 });
 
 test('invalid policies are reported alike in any order, even among many invalid pods', () => {
   const report = (names: readonly string[], podCount: number) => {
-    const loader = new ClusterObjectLoader(
-      context,
-      PRIMARY_NETWORK_RESOURCES,
-      new ClusterState(),
-      () => {},
-    );
+    const loader = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, new ClusterState());
     const invalid = (name: string) => ({ metadata: { name, namespace: 'x', uid: name }, spec: 7 });
     for (let pod = 0; pod < podCount; pod++) loader.sink('pods').set(invalid(`${pod}`));
     for (const name of names) loader.sink('policies').set(invalid(name));
@@ -153,7 +143,7 @@ test('invalid policies are reported alike in any order, even among many invalid 
 
 test('a relist counts only new problems, and follows deleted and recreated objects', () => {
   const cluster = new ClusterState();
-  const loader = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster, () => {});
+  const loader = new ClusterObjectLoader(context, PRIMARY_NETWORK_RESOURCES, cluster);
   const policies = loader.sink('policies');
   const invalid = (name: string, uid: string) => ({ metadata: { name, uid }, spec: 7 });
   policies.replaceAll([invalid('a', '1'), invalid('b', '2')]);

@@ -8,11 +8,10 @@ import { type TestContext, test } from 'node:test';
 import { KubernetesClient } from '../../../../../features/kubernetes/client/client.ts';
 import { ResourceWatcher } from '../../../../../features/kubernetes/client/resource-watcher.ts';
 import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.ts';
-import type { ManagedNftTablesSpec } from '../../../../../host/firewall/nft-table-manager.ts';
-import { Ipv4ToIpv6Mapping } from '../../../../../lib/core/ipv6-mapping.ts';
 import { testContext } from '../../../../support/context.ts';
 import { testEnv } from '../../../../support/env.ts';
 import { type CustomKind, KubernetesApi } from '../../../../support/fakes/kubernetes-api.ts';
+import { createTableReconciler, withFakeNftables } from '../../../../support/fakes/nftables.ts';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.ts';
 import { problemLines } from '../../../../support/problems.ts';
 import { waitFor } from '../../../../support/wait.ts';
@@ -49,28 +48,21 @@ function startApi(t: TestContext): KubernetesApi {
 async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = false) {
   const time = { ms: 0 };
   const env = testEnv({ clock: { nowMs: () => time.ms, wallMs: () => time.ms } });
-  const keep = ({ rules, observer }: ManagedNftTablesSpec<unknown>) => ({
-    start: () => {},
-    stop: async () => {},
-    handleSynced: () => {},
-    handleChange: () => observer?.onApplied?.({ state: rules.compile(), full: null, waitedMs: 0 }),
-  });
+  // The tests run the periodic tasks themselves.
+  t.mock.method(env.scheduler, 'every', () => () => {});
+  const hostDeps = withFakeNftables(env, {});
   const network = {
-    nftTables: { manage: keep },
+    reconciler: createTableReconciler(hostDeps),
     portSecurity: { ports: () => [] },
     policyProblem: null as string | null,
   };
   const service = new PolicyService(
     testContext({
       config: { nickname: 'node', kubernetes: { isSecondNetwork } },
-      env: { ...env, scheduler: { every: () => () => {} } },
+      env,
       mesh: MESH_WITHOUT_PEERS,
       host: network,
-      hostDeps: {
-        ipv6Mapping: new Ipv4ToIpv6Mapping(null),
-        sysctl: { read: () => null },
-        netns: {},
-      },
+      hostDeps,
     }),
   );
   const client = new KubernetesClient({ KUBE_API: api.url });
@@ -80,7 +72,7 @@ async function startNode(t: TestContext, api: KubernetesApi, isSecondNetwork = f
   const watcher = new ResourceWatcher(client, service.watchedResources, { ...env, clock });
   await service.start(watcher);
   watcher.start();
-  t.after(() => watcher.stop());
+  t.after(() => Promise.all([watcher.stop(), network.reconciler.stop()]));
   const explain = () => service.explain('shop/a', 'shop/b', '80');
   return {
     service,

@@ -59,7 +59,6 @@ function startNode() {
   const exchange = new PodAddressExchange(context, {
     nodeName: 'n1',
     cluster,
-    onChange: () => {},
     onRemoteReuse: (addresses) => reused.push(...addresses),
   });
   exchange.start();
@@ -253,7 +252,7 @@ test('the ranges of a host outside the cluster hold no pods', () => {
     ranges.push({ token: (parseIpv4('10.32.0.0') + start) as Ipv4, size: end - start, peer });
   }
   const podRanges = (): string[] => cluster.podRanges.map(formatCidr);
-  exchange.handleClusterChange();
+  exchange.check();
   assert.deepEqual(
     podRanges().flatMap((range) => range.split('10.32.0.').slice(1)),
     ['0/26', '64/27', '130/31', '132/30', '136/29', '144/28', '160/27', '192/26'],

@@ -6,101 +6,64 @@ import type { WatchFailure } from '../../../../../features/kubernetes/client/res
 import { DELETE_BRIDGE_TABLE_SCRIPT } from '../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import { createNetworkPolicies } from '../../../../../features/kubernetes/network-policy/index.ts';
 import { PolicyService } from '../../../../../features/kubernetes/network-policy/policy-service.ts';
-import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.ts';
-import { type Fake, type FullContext, fake, testContext } from '../../../../support/context.ts';
+import { ConntrackFlusher } from '../../../../../host/filter/conntrack-flusher.ts';
+import type { PodBridgePort } from '../../../../../host/firewall/port-security-set-elements.ts';
+import { OwnedFact } from '../../../../../lib/core/facts.ts';
+import { parseIp } from '../../../../../lib/core/ip.ts';
+import { parseMac } from '../../../../../lib/core/mac.ts';
+import { fake, testContext } from '../../../../support/context.ts';
 import { testEnv } from '../../../../support/env.ts';
+import { createTableReconciler, withFakeNftables } from '../../../../support/fakes/nftables.ts';
 import { MESH_WITHOUT_PEERS } from '../../../../support/policies/model/clusters.ts';
 import { problemLines } from '../../../../support/problems.ts';
 import { waitFor } from '../../../../support/wait.ts';
 
-const createWatch = (isSynced: boolean) => ({
-  client: {
-    server: '',
-    requestJson: async () => null,
-    tokenAdvice: undefined as string | undefined,
-  },
-  failures: [] as WatchFailure[],
-  failureCount: 0,
-  isSynced,
-});
-
-function createService(
-  host: Fake<FullContext['host']>,
-  env = testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
-): PolicyService {
-  return new PolicyService(
-    testContext({
-      env: { ...env, scheduler: { every: () => () => {} } },
-      mesh: MESH_WITHOUT_PEERS,
-      host,
-      hostDeps: { sysctl: { read: () => null }, netns: {} },
-    }),
-  );
-}
-
-test('leftover per-port nftables rules are deleted at startup if per-port filtering is now disabled', async () => {
-  for (const ports of [null, []]) {
-    const done: string[] = [];
-    const kept = { start: () => void done.push('start'), handleChange: () => {} };
-    const filter = {
-      manage: () => kept,
-      apply: async (script: string) => {
-        done.push(script);
-        throw new Error('this kernel has no tables of the bridge family');
-      },
-    };
-    const host = { nftTables: filter, portSecurity: { ports: () => ports } };
-    const service = createService(host);
-    await service.start(fake(createWatch(false)));
-    assert.deepEqual(done, ports === null ? [DELETE_BRIDGE_TABLE_SCRIPT, 'start'] : ['start']);
-  }
-});
-
-test("policies are applied when another feature's resource kind is the last to be listed", async () => {
-  let syncCount = 0;
-  const watcher = createWatch(false);
-  const kept = {
-    start: () => {},
-    stop: async () => {},
-    handleChange: () => {},
-    handleSynced: () => {
-      syncCount += 1;
+/** Starts a service with the real reconciler, on a kernel that can reject scripts. */
+async function start(
+  t: TestContext,
+  { isSynced = true, isFailing = false, hasTables = false, tracksPorts = true } = {},
+) {
+  const synced = new OwnedFact(isSynced);
+  const ports = new OwnedFact<readonly PodBridgePort[] | null>(tracksPorts ? [] : null);
+  const watch = {
+    client: {
+      server: '',
+      requestJson: async () => null,
+      tokenAdvice: undefined as string | undefined,
+    },
+    failures: [] as WatchFailure[],
+    failureCount: 0,
+    get isSynced() {
+      return synced.value;
     },
   };
-  const host = { nftTables: { manage: () => kept }, portSecurity: { ports: () => [] } };
-  const service = createService(host);
-  await service.start(fake(watcher));
-  await service.check();
-  assert.equal(syncCount, 0);
-  watcher.isSynced = true;
-  await service.check();
-  await service.check();
-  await service.stop();
-  assert.equal(syncCount, 1);
-});
-
-/** Starts a synced service with the real table manager, on a kernel whose calls can fail. */
-async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read' | null }) {
-  const world = { skippedMs: 0, isPortOpen: false, watch: createWatch(true) };
+  const world = { skippedMs: 0, isPortOpen: false, isFailing, watch, synced, ports };
+  const scripts: string[] = [];
+  const opened: string[] = [];
   const nowMs = (): number => Date.now() + world.skippedMs;
   const env = testEnv({ clock: { nowMs, wallMs: nowMs } });
-  const call = (name: 'apply' | 'read'): string => {
-    if (kernel.failing === name) throw new Error(`${name} failed`);
-    return 'fingerprint';
+  t.mock.method(env.scheduler, 'every', () => () => {});
+  t.mock.method(ConntrackFlusher.prototype, 'flush', () => {});
+  const hostDeps = withFakeNftables(env, {
+    fingerprint: () => (hasTables ? 'inherited' : ''),
+    async apply(_netns, script) {
+      if (world.isFailing) throw new Error('apply failed');
+      scripts.push(script);
+    },
+  });
+  const reconciler = createTableReconciler(hostDeps);
+  const portSecurity = {
+    ports: () => ports.value,
+    waitUntilOpen: async () => world.isPortOpen,
+    openPorts: (open: readonly PodBridgePort[]) => void opened.push(...open.map(({ pod }) => pod)),
   };
-  const nft = {
-    apply: async () => void call('apply'),
-    fingerprint: () => call('read'),
-    watch: () => async () => {},
-  };
-  const nftTables = new NftTableManager(fake({ nft, netns: {}, env }));
-  const host = {
-    nftTables,
-    portSecurity: { ports: () => [], waitUntilOpen: async () => world.isPortOpen },
-  };
-  const service = createService(host, env);
-  await service.start(fake(world.watch));
-  t.after(() => service.stop());
+  const host = { reconciler, portSecurity };
+  const config = { nickname: 'node' };
+  const service = new PolicyService(
+    testContext({ config, env, mesh: MESH_WITHOUT_PEERS, host, hostDeps }),
+  );
+  await service.start(fake(watch));
+  t.after(() => Promise.all([service.stop(), reconciler.stop()]));
   const verdicts = () => [
     env.health
       .list()
@@ -109,25 +72,78 @@ async function startOnKernel(t: TestContext, kernel: { failing: 'apply' | 'read'
     service.fault(),
     /Status: (.*)/.exec(service.statusText())?.[1],
   ];
-  return { service, verdicts, world, problems: () => problemLines(env.health).join() };
+  /** Adds a local pod to the API server, and makes its blocked port the only one. */
+  const addPod = (name: string): void => {
+    const metadata = { namespace: 'a', name, uid: name };
+    const pods = service.watchedResources.find(({ path }) => path.endsWith('/pods'));
+    pods?.sink.set({ metadata, spec: { nodeName: 'node' }, status: { phase: 'Pending' } });
+    const [mac, addresses] = [parseMac('02:00:00:00:00:01'), [parseIp('10.32.0.1')]];
+    ports.value = [{ name, pod: name, mac, addresses, isClosed: true }];
+  };
+  const problems = () => problemLines(env.health).join();
+  return { service, reconciler, verdicts, world, scripts, opened, addPod, problems };
 }
+
+test('leftover per-port nftables rules are deleted at startup if per-port filtering is now disabled', async (t) => {
+  for (const tracksPorts of [false, true]) {
+    const { scripts } = await start(t, { isSynced: false, hasTables: true, tracksPorts });
+    assert.deepEqual(scripts, tracksPorts ? [] : [DELETE_BRIDGE_TABLE_SCRIPT]);
+  }
+});
+
+test("the previous router's rules stay until every kind is listed, and no request waits for that", async (t) => {
+  const { service, reconciler, world, scripts } = await start(t, {
+    isSynced: false,
+    hasTables: true,
+  });
+  await reconciler.commit();
+  assert.deepEqual([scripts, service.report().settled], [[], false]);
+  world.synced.value = true;
+  await waitFor('the rules', 30_000, () => service.fault() === null);
+  assert.equal(service.report().rules.fullApplies, 1);
+});
+
+test('without earlier rules, new connections to pods are dropped until every kind is listed', async (t) => {
+  const { reconciler, world, scripts, opened, addPod } = await start(t, { isSynced: false });
+  addPod('first');
+  await reconciler.commit();
+  assert.match(scripts.join(), /ingress oifname "weave" .*drop/);
+  assert.deepEqual([scripts.length, opened], [1, []]);
+  world.synced.value = true;
+  await reconciler.commit();
+  assert.deepEqual(opened, ['first']);
+});
+
+test('a port with a reused address opens when its hold-down ends, without another change', async (t) => {
+  const { reconciler, world, opened, addPod } = await start(t);
+  addPod('first');
+  await reconciler.commit();
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  addPod('second');
+  await reconciler.commit();
+  assert.deepEqual(opened, ['first']);
+  world.skippedMs += 5000;
+  t.mock.timers.tick(5100);
+  await reconciler.commit();
+  assert.equal(opened.at(-1), 'second');
+});
 
 const ENFORCING = ['', null, 'enforcing'];
 
 test('the problem, the readiness and the status agree while the kernel rejects the rules', async (t) => {
-  const kernel: Parameters<typeof startOnKernel>[1] = { failing: 'apply' };
-  const { service, verdicts } = await startOnKernel(t, kernel);
+  const { service, verdicts, world } = await start(t, { isFailing: true });
   await waitFor('the failure', 30_000, () => service.report().error !== null);
-  const reason = 'the network policy rules could not be applied: apply failed';
+  const reason = 'failed to install the network policy rules: apply failed';
   assert.deepEqual(verdicts(), ['protection-failed', reason, `NOT ENFORCING: ${reason}`]);
   assert.equal(await service.admitPod('port'), reason);
-  kernel.failing = null;
+  world.isFailing = false;
   await waitFor('the retry', 30_000, () => service.report().settled);
   assert.deepEqual(verdicts(), ENFORCING);
+  assert.equal(Object.keys(service.report().rules.failures).length, 1);
 });
 
 test('a refused pod and the status give the same cause and advice while pods cannot be watched', async (t) => {
-  const { service, verdicts, world, problems } = await startOnKernel(t, { failing: null });
+  const { service, verdicts, world, problems } = await start(t);
   await waitFor('the rules', 30_000, () => service.report().settled);
   world.watch.failures = [{ kind: 'pods', reason: 'status 401' }];
   world.watch.client.tokenAdvice = 'renew the token';
@@ -141,7 +157,7 @@ test('a refused pod and the status give the same cause and advice while pods can
 });
 
 test('a pod that the API server never reports becomes a problem when it is refused again', async (t) => {
-  const { service, world, problems } = await startOnKernel(t, { failing: null });
+  const { service, world, problems } = await start(t);
   await waitFor('the rules', 30_000, () => service.report().settled);
   const refuseAfter = async (ms: number): Promise<void> => {
     world.skippedMs += ms;

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { KubernetesApiRequest } from '../../../../../features/kubernetes/client/client.ts';
 import { PodSourceMonitor } from '../../../../../features/kubernetes/node/pod-source-monitor.ts';
+import { HostFacts } from '../../../../../host/facts.ts';
 import { parseIp } from '../../../../../lib/core/ip.ts';
 import { silentLogger } from '../../../../../lib/core/log.ts';
 import { parseMac } from '../../../../../lib/core/mac.ts';
@@ -25,7 +26,7 @@ class Rig {
   pods: object[] | null = [VPN];
   lists = 0;
   readonly events: { involvedObject: object; reason: string; message: string }[] = [];
-  readonly names = new Map<string, string>();
+  readonly facts = new HostFacts();
   readonly #monitor: PodSourceMonitor;
 
   constructor(needsPodNames = false) {
@@ -36,12 +37,10 @@ class Rig {
       return { items: this.pods.map((metadata) => ({ metadata })) };
     };
     this.#monitor = new PodSourceMonitor({
+      facts: this.facts,
       portSecurity: {
         needsPodNames,
         ports: () => [PORT],
-        namePods: async (names) => {
-          for (const [id, name] of names) this.names.set(id, name);
-        },
         droppedSources: () => this.sources.map((text) => ({ port: PORT, address: parseIp(text) })),
       },
       client: { requestJson },
@@ -94,6 +93,6 @@ test("with --pod-sources, every pod is named, and a pod's author cannot take ove
   const annotations = { 'kubernetes.io/config.mirror': PORT.pod };
   rig.pods = [VPN, { namespace: 'net', name: 'forged', uid: 'uid-2', annotations }];
   await rig.run(60);
-  assert.deepEqual([...rig.names], [[PORT.pod, 'net/vpn']]);
+  assert.deepEqual([...rig.facts.podNames.value], [[PORT.pod, 'net/vpn']]);
   assert.equal(rig.lists, 1);
 });

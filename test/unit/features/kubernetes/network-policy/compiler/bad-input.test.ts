@@ -10,6 +10,7 @@ import {
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
 import { parseCidr } from '../../../../../../lib/core/ip.ts';
 import { fc } from '../../../../../support/fast-check.ts';
+import { isChangedBy } from '../../../../../support/policies/changes.ts';
 
 const policy = (spec: object) => parsePolicy({ metadata: { name: 'p', namespace: 'x' }, spec });
 const from = (peer: object) => policy({ podSelector: {}, ingress: [{ from: [peer] }] });
@@ -122,8 +123,17 @@ test('a delayed delete event for an old pod does not remove a new pod with the s
   };
   cluster.set('pods', pod('1'));
   cluster.set('pods', pod('2'));
-  assert.equal(cluster.delete('pods', pod('1')), false);
+  assert.equal(
+    isChangedBy(cluster, () => cluster.delete('pods', pod('1'))),
+    false,
+  );
   assert.equal(cluster.pods.get('x/p')?.uid, '2');
-  assert.equal(cluster.delete('pods', pod('2')), true);
-  assert.equal(cluster.delete('pods', pod('2')), false);
+  assert.equal(
+    isChangedBy(cluster, () => cluster.delete('pods', pod('2'))),
+    true,
+  );
+  assert.equal(
+    isChangedBy(cluster, () => cluster.delete('pods', pod('2'))),
+    false,
+  );
 });

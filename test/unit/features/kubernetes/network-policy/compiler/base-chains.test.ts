@@ -12,13 +12,10 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import {
-  buildStaticChains,
-  renderRuleset,
-  renderRulesetChange,
-} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
+import { buildStaticChains } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import { buildStartupRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/ruleset.ts';
 import { parseIp } from '../../../../../../lib/core/ip.ts';
+import { renderRuleset, renderRulesetChange } from '../../../../../support/policies/render.ts';
 
 const NODE = 'n1';
 

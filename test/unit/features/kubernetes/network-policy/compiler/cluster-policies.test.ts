@@ -13,18 +13,16 @@ import {
 import { evaluateConnection } from '../../../../../../features/kubernetes/network-policy/compiler/evaluate-connection.ts';
 import { parseClusterPolicy } from '../../../../../../features/kubernetes/network-policy/compiler/parse-cluster-policy.ts';
 import {
-  renderRuleset,
-  renderRulesetChange,
-} from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
-import {
   explainConnectionBetweenEndpoints,
   explainDrop,
 } from '../../../../../../features/kubernetes/network-policy/explain-verdicts.ts';
 import type { PacketFlow } from '../../../../../../host/filter/parse-flow.ts';
 import { parseCidr, parseIp } from '../../../../../../lib/core/ip.ts';
 import { fake } from '../../../../../support/context.ts';
+import { isChangedBy } from '../../../../../support/policies/changes.ts';
 import { clusterFor } from '../../../../../support/policies/model/clusters.ts';
 import type { PolicyText } from '../../../../../support/policies/model/specification.ts';
+import { renderRuleset, renderRulesetChange } from '../../../../../support/policies/render.ts';
 
 const OPTIONS = { allowMulticast: false };
 const CLIENT = '10.1.0.1';
@@ -240,7 +238,10 @@ test("a ClusterNetworkPolicy selects a pod's own node by its labels", () => {
   const nodes = { matchLabels: { role: 'control' } };
   addPolicy(cluster, 'p', { egress: [{ action: 'Deny', to: [{ nodes }] }] });
   assert.equal(explain(cluster, NODE).allowed, true);
-  assert.ok(cluster.set('nodes', nodeWith({ role: 'control' })), 'a new label is a change');
+  assert.ok(
+    isChangedBy(cluster, () => cluster.set('nodes', nodeWith({ role: 'control' }))),
+    'a new label is a change',
+  );
   assert.equal(explain(cluster, NODE).allowed, false);
   assert.equal(explain(cluster, '10.1.0.254').allowed, false);
 });

@@ -18,7 +18,6 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import { renderRulesetChange } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import {
   explainConnectionBetweenEndpoints,
   explainDrop,
@@ -27,6 +26,8 @@ import type { PacketFlow } from '../../../../../../host/filter/parse-flow.ts';
 import { parseCidr, parseIp } from '../../../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../../../lib/core/ipv6-mapping.ts';
 import { fake } from '../../../../../support/context.ts';
+import { isChangedBy } from '../../../../../support/policies/changes.ts';
+import { renderRulesetChange } from '../../../../../support/policies/render.ts';
 
 const ipv6Mapping = new Ipv4ToIpv6Mapping(parseCidr('fd00::/96'));
 
@@ -43,7 +44,7 @@ const putNode = (
   ];
   const parsed = parseNode({ metadata: { name, annotations }, status: { addresses } }, ipv6Mapping);
   assert.ok(parsed.ok);
-  return cluster.set('nodes', parsed.value);
+  return isChangedBy(cluster, () => cluster.set('nodes', parsed.value));
 };
 
 function clusterWith(...ipBlocks: object[]): ClusterState {

@@ -13,10 +13,10 @@ import {
   parsePod,
   parsePolicy,
 } from '../../../../../../features/kubernetes/network-policy/compiler/parse-objects.ts';
-import { renderRuleset } from '../../../../../../features/kubernetes/network-policy/compiler/render-ruleset.ts';
 import { parsePodIdFromCniArgs } from '../../../../../../lib/api/cni-endpoint.ts';
 import { parseIp } from '../../../../../../lib/core/ip.ts';
 import { parseMac } from '../../../../../../lib/core/mac.ts';
+import { renderRuleset } from '../../../../../support/policies/render.ts';
 
 const NODE = 'n1';
 const HASH = '0f1e2d3c4b5a46978877665544332211';
@@ -189,7 +189,7 @@ test('a failed or deleted pod stays subject to its network policies while its br
 
   // Simulate `kubectl delete --force`. A StatefulSet immediately creates a new pod with the same
   // name.
-  assert.ok(cluster.delete('pods', { namespace: 'x', name: 'a', uid: 'uid-a' }));
+  cluster.delete('pods', { namespace: 'x', name: 'a', uid: 'uid-a' });
   assert.deepEqual(isolated(cluster), ['10.0.0.1']);
   addPod(cluster, 'a', '', { uid: 'uid-next' });
   cluster.setPorts([old, port('p2', 'uid-next', '10.0.0.2')]);
