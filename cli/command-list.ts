@@ -4,7 +4,6 @@ import { type Command, type CommandGroup, commandName } from './command-interfac
 import { allow } from './commands/allow.ts';
 import { attach, detach } from './commands/attach.ts';
 import { bugreport } from './commands/bugreport.ts';
-import { compose } from './commands/compose.ts';
 import { connect, forget } from './commands/connect.ts';
 import { dnsAdd, dnsArgs, dnsLookup, dnsRemove } from './commands/dns.ts';
 import { bridgeType, dockerBridgeIp } from './commands/docker-helpers.ts';
@@ -28,6 +27,7 @@ import { reset, stop } from './commands/stop.ts';
 import { top } from './commands/top.ts';
 import { trace } from './commands/trace.ts';
 import { version } from './commands/version.ts';
+import { compose } from './compose/command.ts';
 
 /** The commands that exist only for compatibility. `weave help --all` lists them apart. */
 export const WEAVE_NET_2_GROUP: CommandGroup = [

@@ -10,7 +10,7 @@ import { CliCommandError, EXIT_CODES } from '../cli/command-interface.ts';
 import { dispatchCommand } from '../cli/command-line-parser.ts';
 import { confirmAdminLoss } from '../cli/commands/confirm-admin-loss.ts';
 import { reset, stop } from '../cli/commands/stop.ts';
-import { splitOverride } from '../cli/io/compose-override.ts';
+import { splitOverride } from '../cli/compose/override.ts';
 import { comesFromClone, isClone } from '../cli/io/installation-origin.ts';
 import { linkFiles } from '../deploy/package/link-files.ts';
 import { LINK_FILES_PATH } from '../deploy/package/maintainer-scripts.ts';

@@ -29,7 +29,7 @@ const PORT = 5000;
 const TRANSFER_BYTES = 16 << 20;
 const CIPHERS = ['aegis-256', 'aes-256-gcm', 'chacha20-poly1305', 'nacl'];
 /** The Dockerfile provides what Kubernetes needs, and `weave compose` is for Docker hosts. */
-const NOT_IN_PACKAGES = /^features\/kubernetes\/|^cli\/io\/compose-project\.ts$/;
+const NOT_IN_PACKAGES = /^features\/kubernetes\/|^cli\/compose\/project\.ts$/;
 
 /** Returns the programs that the product's code and its systemd unit start by name. */
 async function listCalledPrograms(): Promise<string[]> {

@@ -4,8 +4,8 @@
  *   home, the admin: db      server: web      cabin: app, and the gateway to the LAN of nas
  */
 import type { CommandContext as CliContext } from '../../../../cli/command-interface.ts';
-import { arrangeGrants } from '../../../../cli/compose-grants.ts';
-import type { ComposeProject } from '../../../../cli/io/compose-project.ts';
+import { arrangeGrants } from '../../../../cli/compose/grants.ts';
+import type { ComposeProject } from '../../../../cli/compose/project.ts';
 import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { AddressGuardTable } from '../../../../fastdp/address-guard.ts';

@@ -3,11 +3,15 @@
  * anonymous volumes, and `up` reconnects containers without their aliases. `up --force-recreate`
  * fails halfway if a service that it does not name is running, and old versions keep the bridge.
  */
-import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.ts';
-import { sh } from '../lib/core/shell.ts';
-import { hasOutsiders } from './compose-networks.ts';
-import type { Override } from './io/compose-override.ts';
-import { type ComposeProject, countReplicas } from './io/compose-project.ts';
+import {
+  type HeldNetwork,
+  IDLE_SETTINGS,
+  SETTINGS_LABEL,
+} from '../../lib/api/placement-endpoints.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { hasOutsiders } from './networks.ts';
+import type { Override } from './override.ts';
+import { type ComposeProject, countReplicas } from './project.ts';
 
 interface Invocations {
   readonly compose: readonly string[];

@@ -1,11 +1,11 @@
 /** Explains what a move or a placement means for a Compose project's services and their data. */
 import { setTimeout as delay } from 'node:timers/promises';
-import type { Place } from '../lib/api/placement-endpoints.ts';
-import { toSafeWord } from '../lib/core/untrusted-text.ts';
-import type { CommandContext } from './command-interface.ts';
-import { hostsOf, listMounts, type Placement } from './compose-placement.ts';
-import type { Split } from './io/compose-override.ts';
-import type { ComposeProject } from './io/compose-project.ts';
+import type { Place } from '../../lib/api/placement-endpoints.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import type { CommandContext } from '../command-interface.ts';
+import type { Split } from './override.ts';
+import { hostsOf, listMounts, type Placement } from './placement.ts';
+import type { ComposeProject } from './project.ts';
 
 /** How long the other hosts get to say what they run of a project that has just been placed. */
 const REPORT_TIMEOUT_MS = 3000;

@@ -2,15 +2,15 @@
  * Parses and checks a placement, which says on which hosts each service of a Compose project runs.
  * It is the same on every host, so each host can tell which networks and volumes it would split.
  */
-import { spellHostName } from '../lib/api/host-labels.ts';
-import { formatPlaces, type Place } from '../lib/api/placement-endpoints.ts';
-import type { RouterStatusReport } from '../lib/api/status-report.ts';
-import { REPLICATED_LABEL } from '../lib/core/compose-labels.ts';
-import { sh } from '../lib/core/shell.ts';
-import { toSafeWord } from '../lib/core/untrusted-text.ts';
-import { CliCommandError, CommandUsageError } from './command-interface.ts';
-import { listBaseImages } from './io/compose-override.ts';
-import type { ComposeProject, ComposeService } from './io/compose-project.ts';
+import { spellHostName } from '../../lib/api/host-labels.ts';
+import { formatPlaces, type Place } from '../../lib/api/placement-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { REPLICATED_LABEL } from '../../lib/core/compose-labels.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { CliCommandError, CommandUsageError } from '../command-interface.ts';
+import { listBaseImages } from './override.ts';
+import type { ComposeProject, ComposeService } from './project.ts';
 
 /** The services of each host, by the host's nickname. */
 export type Placement = ReadonlyMap<string, readonly string[]>;

@@ -1,10 +1,10 @@
 /** Tests what `weave compose` decides for networks with IPv6. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { planGatewayChange } from '../../../cli/compose-gateway.ts';
-import { chooseNetworks, listHeldNetworks, listUplinks } from '../../../cli/compose-networks.ts';
-import type { ComposeNetwork, ComposeProject } from '../../../cli/io/compose-project.ts';
-import { fake } from '../../support/context.ts';
+import { planGatewayChange } from '../../../../cli/compose/gateway.ts';
+import { chooseNetworks, listHeldNetworks, listUplinks } from '../../../../cli/compose/networks.ts';
+import type { ComposeNetwork, ComposeProject } from '../../../../cli/compose/project.ts';
+import { fake } from '../../../support/context.ts';
 
 const createProject = (inner: Partial<ComposeNetwork>) =>
   fake<ComposeProject>({

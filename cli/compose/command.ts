@@ -16,21 +16,17 @@ import {
   EXIT_CODES,
   joinLines,
 } from '../command-interface.ts';
-import { planGatewayChange } from '../compose-gateway.ts';
-import { arrangeGrants } from '../compose-grants.ts';
-import { planMove } from '../compose-move.ts';
-import {
-  chooseNetworks,
-  listHeldNetworks,
-  listIdleNetworks,
-  listUplinks,
-} from '../compose-networks.ts';
+import { planGatewayChange } from './gateway.ts';
+import { arrangeGrants } from './grants.ts';
+import { planMove } from './move.ts';
+import { chooseNetworks, listHeldNetworks, listIdleNetworks, listUplinks } from './networks.ts';
 import {
   describeData,
   describeServices,
   findDataElsewhere,
   listRunningElsewhere,
-} from '../compose-notes.ts';
+} from './notes.ts';
+import { type Override, repeat, writeOverride } from './override.ts';
 import {
   choosePlacement,
   findBuildLosses,
@@ -38,9 +34,8 @@ import {
   findSplitStorage,
   type Placement,
   toPlaces,
-} from '../compose-placement.ts';
-import { type Override, repeat, writeOverride } from '../io/compose-override.ts';
-import { type ComposeProject, readGateway, readProject } from '../io/compose-project.ts';
+} from './placement.ts';
+import { type ComposeProject, readGateway, readProject } from './project.ts';
 
 export const compose = defineChangeCommand({
   command: 'compose [PLACE..]',

@@ -1,14 +1,18 @@
 /** Decides which networks of a Compose project move to Weave Net, and what replaces them. */
 import { createHash } from 'node:crypto';
-import { type HeldNetwork, IDLE_SETTINGS, SETTINGS_LABEL } from '../lib/api/placement-endpoints.ts';
-import { BRIDGE_NAME_OPTION } from '../lib/core/docker-gateway.ts';
-import { explainUnusableIpv6 } from '../lib/core/docker-ipv6-subnets.ts';
-import { parseCidr } from '../lib/core/ip.ts';
-import { sh } from '../lib/core/shell.ts';
-import { parseOrNull, toSafeWord } from '../lib/core/untrusted-text.ts';
-import { hostsOf, type Placement } from './compose-placement.ts';
-import type { Uplink } from './io/compose-override.ts';
-import type { ComposeNetwork, ComposeProject } from './io/compose-project.ts';
+import {
+  type HeldNetwork,
+  IDLE_SETTINGS,
+  SETTINGS_LABEL,
+} from '../../lib/api/placement-endpoints.ts';
+import { BRIDGE_NAME_OPTION } from '../../lib/core/docker-gateway.ts';
+import { explainUnusableIpv6 } from '../../lib/core/docker-ipv6-subnets.ts';
+import { parseCidr } from '../../lib/core/ip.ts';
+import { sh } from '../../lib/core/shell.ts';
+import { parseOrNull, toSafeWord } from '../../lib/core/untrusted-text.ts';
+import type { Uplink } from './override.ts';
+import { hostsOf, type Placement } from './placement.ts';
+import type { ComposeNetwork, ComposeProject } from './project.ts';
 
 /** The driver options whose loss opens nothing, unlike that of `host_binding_ipv4`, for example. */
 const HARMLESS_OPTION = /\.(mtu=|bridge\.name=|enable_(icc|ip_masquerade)=true)/;

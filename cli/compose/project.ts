@@ -26,7 +26,7 @@ import {
   readOverride,
   repeat,
   splitOverride,
-} from './compose-override.ts';
+} from './override.ts';
 
 export interface ComposeNetwork {
   /** The name in Docker, which normally starts with the project's. */

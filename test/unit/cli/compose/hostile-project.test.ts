@@ -9,12 +9,12 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { splitOverride } from '../../../cli/io/compose-override.ts';
-import { sh } from '../../../lib/core/shell.ts';
-import { installFromCondaForge } from '../../support/conda-forge.ts';
-import { requireRoot } from '../../support/requirements.ts';
-import { run, runOk } from '../../support/shell.ts';
-import { projectRoot } from '../../support/vectors.ts';
+import { splitOverride } from '../../../../cli/compose/override.ts';
+import { sh } from '../../../../lib/core/shell.ts';
+import { installFromCondaForge } from '../../../support/conda-forge.ts';
+import { requireRoot } from '../../../support/requirements.ts';
+import { run, runOk } from '../../../support/shell.ts';
+import { projectRoot } from '../../../support/vectors.ts';
 
 const PLAIN = 'services: { app: { image: box } }';
 /** An override that has a second name cannot be extended. */

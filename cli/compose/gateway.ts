@@ -1,9 +1,9 @@
 /** Decides whether a Compose project needs another `docker_gwbridge` before it moves. */
-import { DOCKER_GATEWAY_BRIDGE, formatGatewayCommand } from '../lib/core/docker-gateway.ts';
-import { toSafeWord } from '../lib/core/untrusted-text.ts';
-import { CliCommandError } from './command-interface.ts';
-import type { Override } from './io/compose-override.ts';
-import type { ComposeProject, readGateway } from './io/compose-project.ts';
+import { DOCKER_GATEWAY_BRIDGE, formatGatewayCommand } from '../../lib/core/docker-gateway.ts';
+import { toSafeWord } from '../../lib/core/untrusted-text.ts';
+import { CliCommandError } from '../command-interface.ts';
+import type { Override } from './override.ts';
+import type { ComposeProject, readGateway } from './project.ts';
 
 /**
  * Returns the commands that must come first, and what they mean for other containers.

@@ -1,11 +1,11 @@
 /** Arranges the grants that the workers of a Compose project need. */
-import { GrantEndpoints } from '../lib/api/allow-and-route-endpoints.ts';
-import type { RouterStatusReport } from '../lib/api/status-report.ts';
-import { coversSubject, formatGrantCommand, networkSubject } from '../lib/core/grant.ts';
-import { sh } from '../lib/core/shell.ts';
-import type { CommandContext } from './command-interface.ts';
-import type { Placement } from './compose-placement.ts';
-import { type ComposeProject, countReplicas } from './io/compose-project.ts';
+import { GrantEndpoints } from '../../lib/api/allow-and-route-endpoints.ts';
+import type { RouterStatusReport } from '../../lib/api/status-report.ts';
+import { coversSubject, formatGrantCommand, networkSubject } from '../../lib/core/grant.ts';
+import { sh } from '../../lib/core/shell.ts';
+import type { CommandContext } from '../command-interface.ts';
+import type { Placement } from './placement.ts';
+import { type ComposeProject, countReplicas } from './project.ts';
 
 /** Keeps one service from using up the network's limit on grants, as each replica takes two. */
 const MAX_NAMED_REPLICAS = 16;

@@ -9,9 +9,9 @@ import {
   findSplitContainers,
   findSplitStorage,
   parsePlacement,
-} from '../../../cli/compose-placement.ts';
-import { type ComposeService, listSpellings } from '../../../cli/io/compose-project.ts';
-import { fake } from '../../support/context.ts';
+} from '../../../../cli/compose/placement.ts';
+import { type ComposeService, listSpellings } from '../../../../cli/compose/project.ts';
+import { fake } from '../../../support/context.ts';
 
 const VOLUMES = {
   nas: { driver_opts: { type: 'nfs4' } },

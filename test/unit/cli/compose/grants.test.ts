@@ -1,11 +1,11 @@
 /** Tests which grants `weave compose` gives to a worker. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { CommandContext } from '../../../cli/command-interface.ts';
-import { arrangeGrants } from '../../../cli/compose-grants.ts';
-import type { ComposeProject } from '../../../cli/io/compose-project.ts';
-import type { RouterStatusReport } from '../../../lib/api/status-report.ts';
-import { fake } from '../../support/context.ts';
+import type { CommandContext } from '../../../../cli/command-interface.ts';
+import { arrangeGrants } from '../../../../cli/compose/grants.ts';
+import type { ComposeProject } from '../../../../cli/compose/project.ts';
+import type { RouterStatusReport } from '../../../../lib/api/status-report.ts';
+import { fake } from '../../../support/context.ts';
 
 async function describeGrants(network: string, onAdmin: string[]): Promise<string[]> {
   const project = fake<ComposeProject>({
