@@ -9,10 +9,7 @@ import { silentLogger } from '../../lib/core/log.ts';
 /** The database of Weave Net 2 does not record whether its network has a password. */
 export type EarlierNetwork = 'none' | 'encrypted' | 'unencrypted' | 'weave-net-2';
 
-const stateSchema = z.object({
-  handshakeSettings: z.string().nullish(),
-  neighbours: z.array(z.unknown()).default([]),
-});
+const stateSchema = z.object({ handshakeSettings: z.string().nullish() });
 
 export function readEarlierNetwork(dbPrefix: string): EarlierNetwork {
   if (hasStoredMembership(dbPrefix)) return 'encrypted';
@@ -25,8 +22,6 @@ export function readEarlierNetwork(dbPrefix: string): EarlierNetwork {
 function hasRunUnencrypted(dbPrefix: string): boolean {
   const path = dbPrefix + StateFileName.router;
   const state = new DurableFile(path, stateSchema, { log: silentLogger }).peek();
-  if (state === null) return false;
   // The settings begin with whether the router had a password (see `formatHandshakeSettings`).
-  // Release 3.0.0-rc.3 does not store them.
-  return state.handshakeSettings?.startsWith('[false,') ?? state.neighbours.length > 0;
+  return state?.handshakeSettings?.startsWith('[false,') === true;
 }
