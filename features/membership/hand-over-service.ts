@@ -182,8 +182,8 @@ export class HandOverService {
    * since an interrupted one. Returns whether the successor may rotate.
    */
   #prepare(nonce: Uint8Array, successor: PeerName): boolean {
-    const { grants, joinService, env, isReady } = this.#context;
-    if (!isReady() || !joinService.isSuccessor(successor)) return false;
+    const { grants, joinTokens, env, isReady } = this.#context;
+    if (!isReady() || !joinTokens.isSuccessor(successor)) return false;
     if (nonce.toHex() === this.#preparedNonce) return true;
     if (!this.#grantLimiter.tryTake(env.clock.nowMs())) return false;
     grants?.grantOwnWorkloads();

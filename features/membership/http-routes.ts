@@ -29,7 +29,7 @@ import { parsePeerName } from '../../lib/core/peer-name.ts';
 import { createValidatorFromParser } from '../../lib/core/untrusted-text.ts';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
 import type { HandOverService } from './hand-over-service.ts';
-import type { JoinService } from './join-service.ts';
+import type { JoinTokenService } from './join-token-service.ts';
 import type { RejoinService } from './rejoin-service.ts';
 import type { RemovalAndRotationService } from './removal-and-rotation-service.ts';
 
@@ -128,7 +128,7 @@ export const createHandOverRoute = (service: Pick<HandOverService, 'complete'>):
   });
 
 export const createJoinTokenRoutes = (
-  service: Pick<JoinService, 'issueToken' | 'listTokens' | 'revokeToken'>,
+  service: Pick<JoinTokenService, 'issueToken' | 'listTokens' | 'revokeToken'>,
   authority: PolicyAuthority | null,
   domain = '',
 ): Route[] => [

@@ -11,7 +11,9 @@ import {
   createJoinTokenRoutes,
   createMemberApiRoutes,
 } from './http-routes.ts';
-import { JoinService } from './join-service.ts';
+import { JoinAdmission } from './join-admission.ts';
+import { JoinListener } from './join-listener.ts';
+import { JoinTokenService } from './join-token-service.ts';
 import type { MemberChangeContext } from './member-change-plan.ts';
 import { buildMembersReport, readMemberDirectory } from './member-directory.ts';
 import { MembershipMonitor } from './membership-monitor.ts';
@@ -36,15 +38,17 @@ export function startMembership(
   features: Pick<MemberChangeContext, 'rules' | 'grants' | 'onRemoved'>,
 ): RemovalAndRotationService | null {
   const { config, env, runner, membershipStore } = context;
-  const joinService = new JoinService(context, context.networkOptions);
-  runner.acceptJoinClients(joinService.protocol);
-  runner.addCounters(() => joinService.counters);
+  const joinTokens = new JoinTokenService(context);
+  const admission = new JoinAdmission(context, joinTokens, context.networkOptions);
+  const listener = new JoinListener(context, admission);
+  runner.acceptJoinClients(listener.protocol);
+  runner.addCounters(() => listener.counters);
   context.register({
-    routes: createJoinTokenRoutes(joinService, context.authority, context.names?.domain),
+    routes: createJoinTokenRoutes(joinTokens, context.authority, context.names?.domain),
   });
   if (!hasMembers(context)) return null;
 
-  const changeContext = { ...context, ...features, joinService };
+  const changeContext = { ...context, ...features, joinTokens };
   const service = new RemovalAndRotationService(changeContext);
   context.register({ routes: [createHandOverRoute(new HandOverService(changeContext, service))] });
   const monitor = new MembershipMonitor(context);

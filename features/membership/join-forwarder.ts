@@ -31,7 +31,7 @@ export class JoinForwarder {
   readonly #random: Random;
   /**
    * The joins that this host forwards, and those that are forwarded to it, by `streamKey`. Both are
-   * BOUNDED by the rate limits and the timeout of `JoinService`.
+   * BOUNDED by the rate limits and the timeout of `JoinListener`.
    */
   readonly #outbound = new Map<string, { client: JoinClientConnection; replyBytes: number }>();
   readonly #inbound = new Map<string, JoinClientHandler>();

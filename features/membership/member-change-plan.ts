@@ -20,7 +20,7 @@ import type { MemberSummary, PolicySummary } from '../../mesh/members/membership
 import { formatCertificateKey } from '../../mesh/members/network-membership.ts';
 import { formatPolicyKey } from '../../mesh/members/trust-store.ts';
 import type { MemberContext } from './context.ts';
-import type { JoinService } from './join-service.ts';
+import type { JoinTokenService } from './join-token-service.ts';
 import {
   fingerprintOf,
   formatPolicyText,
@@ -58,7 +58,7 @@ export interface MemberChangeIntent {
 export type MemberChangeContext = MemberContext & {
   /** Called after hosts have been removed, so that other features forget them immediately. */
   readonly onRemoved?: () => void;
-  readonly joinService: JoinService;
+  readonly joinTokens: JoinTokenService;
   /** The service of features/access, or null if grants do not apply. */
   readonly grants: { grantOwnWorkloads(): void } | null;
   readonly rules: {
@@ -239,12 +239,12 @@ const isUsable = (token: ListedJoinToken | undefined): boolean =>
 /** Describes the given tokens, except those that this host knows to be invalid already. */
 function describeRevokedTokens(
   tokens: readonly { readonly id: string; readonly issuer: PeerName }[] | 'all',
-  { members, joinService }: MemberChangeContext,
+  { members, joinTokens }: MemberChangeContext,
   { displayNameOf }: MemberDirectory,
 ): RevokedJoinToken[] {
   const own = new Map<string, ListedJoinToken>();
   try {
-    for (const token of joinService.listTokens()) own.set(token.id, token);
+    for (const token of joinTokens.listTokens()) own.set(token.id, token);
   } catch {
     // An unreadable token file admits no host, and must not prevent a removal.
   }

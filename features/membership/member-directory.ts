@@ -109,6 +109,10 @@ export function readMemberDirectory(context: MemberContext): MemberDirectory {
   };
 }
 
+/** Returns a host's certified name, or else its peer name. */
+export const certifiedNameOf = ({ members }: MembershipContext, peer: PeerName): string =>
+  members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
+
 /** Creates the authority with which the features sign changes. It needs only the mesh. */
 export function createAuthority(
   { mesh, store }: Pick<MembershipContext, 'mesh' | 'store'>,

@@ -1,4 +1,8 @@
 /** Builds the context of the membership services. */
+import type { MembershipContext } from '../../features/membership/context.ts';
+import { JoinAdmission } from '../../features/membership/join-admission.ts';
+import { JoinListener } from '../../features/membership/join-listener.ts';
+import { JoinTokenService } from '../../features/membership/join-token-service.ts';
 import { createAuthority } from '../../features/membership/member-directory.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import { type Fake, type FullContext, testContext } from './context.ts';
@@ -13,4 +17,11 @@ export function memberContext(members: NetworkMembership, given: Fake<FullContex
     ...given,
   });
   return { ...context, members, authority: createAuthority(context, members) };
+}
+
+/** Starts the services with which a host issues tokens and answers joins. */
+export function startJoinServices(context: MembershipContext) {
+  const tokens = new JoinTokenService(context);
+  const listener = new JoinListener(context, new JoinAdmission(context, tokens, {}));
+  return { tokens, listener, scheduler: context.env.scheduler };
 }

@@ -175,7 +175,7 @@ function startFounder(mesh: Mesh, note: Note): void {
     fake({
       ...{ mesh, env: testEnv(), grants: null, isReady: () => true },
       members: { isAdmin: true, hasAdminCertificate: () => true, store, hostKey: { sign } },
-      joinService: { isSuccessor: () => true },
+      joinTokens: { isSuccessor: () => true },
     }),
     fake({}),
   );

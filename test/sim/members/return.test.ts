@@ -7,7 +7,6 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { JoinService } from '../../../features/membership/join-service.ts';
 import {
   JoinExchange,
   type JoiningIdentity,
@@ -17,7 +16,7 @@ import { parseJoinToken } from '../../../lib/api/join/token.ts';
 import { concatBytes } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { JoinGrant } from '../../../mesh/members/membership-types.ts';
-import { memberContext } from '../../support/member-context.ts';
+import { memberContext, startJoinServices } from '../../support/member-context.ts';
 import { problemLines } from '../../support/problems.ts';
 import { addExpiry, SimAllocator } from '../world/machines.ts';
 import { type MemberNode, MembersWorld } from '../world/members-world.ts';
@@ -48,8 +47,8 @@ function start(t: TestContext) {
       canReach: (name) => mesh.canReach(name),
     },
   });
-  const service = new JoinService(context, {});
-  const issued = service.issueToken({ validMs: MINUTE, uses: 3, removeAfterSeconds: 60 });
+  const service = startJoinServices(context);
+  const issued = service.tokens.issueToken({ validMs: MINUTE, uses: 3, removeAfterSeconds: 60 });
   const token = parseJoinToken(issued.token) ?? assert.fail();
 
   const redeem = (identity: JoiningIdentity): JoinGrant => {
@@ -58,7 +57,11 @@ function start(t: TestContext) {
     const exchange = new JoinExchange(runJoinInitiator(token, identity, world.random));
     const replies: Uint8Array[] = [];
     const write = (bytes: Uint8Array): void => void replies.push(bytes);
-    const server = service.protocol.open({ remoteAddr: '192.0.2.9:1', write, close: () => {} });
+    const server = service.listener.protocol.open({
+      remoteAddr: '192.0.2.9:1',
+      write,
+      close: () => {},
+    });
     try {
       do {
         const request = exchange.handleBytes(concatBytes(...replies.splice(0)));
@@ -219,7 +222,7 @@ test('a revoked token or a new password keeps an expired host out', (t) => {
   const { issuer, tokenId, addWorker, rejoin, expire } = start(t);
   const worker = addWorker(3);
   expire(worker);
-  issuer.members.revokeToken(tokenId);
+  issuer.members.tokens.revokeToken(tokenId);
   assert.throws(() => rejoin(worker), /an admin revoked it/);
   issuer.members.prepareRotation().apply();
   assert.throws(() => rejoin(worker), /password has changed/);

@@ -500,7 +500,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'fastdp/kernel/io/vxlan-transport.ts #timer',
     'features/kubernetes/node/membership-controller.ts #timer',
     'features/kubernetes/runtime/nri-client.ts #timer',
-    'features/membership/join-service.ts #acceptTimer',
+    'features/membership/join-listener.ts #acceptTimer',
     'features/multicast/index.ts #timer',
     'ipam/io/ipam-runner.ts #timer',
     'mesh/io/mesh-runner.ts #timer',

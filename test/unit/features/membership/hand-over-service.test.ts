@@ -38,7 +38,7 @@ function setUp() {
     fake<MemberChangeContext>({
       ...memberContext(founder, { env: testEnv(), mesh: { registerChannel: registerAt(2) } }),
       isReady: () => true,
-      joinService: { isSuccessor: (name) => name === nameOf(1) },
+      joinTokens: { isSuccessor: (name) => name === nameOf(1) },
       grants: {
         grantOwnWorkloads: () => founder.setPolicies([{ type: 'grant', text, isActive: true }]),
       },

@@ -3,7 +3,7 @@
  * fakes. Host N has the peer name 82:00:00:00:00:0N and the nickname `hostN`.
  */
 
-import type { JoinService } from '../../../../features/membership/join-service.ts';
+import type { JoinTokenService } from '../../../../features/membership/join-token-service.ts';
 import type { MemberChangeContext } from '../../../../features/membership/member-change-plan.ts';
 import { buildMembersReport } from '../../../../features/membership/member-directory.ts';
 import { MembershipMonitor } from '../../../../features/membership/membership-monitor.ts';
@@ -212,7 +212,7 @@ export class MemberRig {
       ...context,
       grants: null,
       rules: { describeRemoval: () => [] },
-      joinService: fake<JoinService>({ listTokens: () => this.listTokens() }),
+      joinTokens: fake<JoinTokenService>({ listTokens: () => this.listTokens() }),
       get kubernetes() {
         const nodeOf = (peer: string) => (rig.nodes.has(peer) ? 'node-a' : null);
         return rig.nodes.size === 0 ? null : { nodeOf, storeNewPassword: async () => 'the Secret' };

@@ -11,7 +11,7 @@ import { test } from 'node:test';
 import { createIdentityFile } from '../../../../features/kubernetes/node/network-identity.ts';
 import { NodeFileManager } from '../../../../features/kubernetes/node/node-file-manager.ts';
 import { PodRange } from '../../../../features/kubernetes/node/pod-range.ts';
-import { JoinService } from '../../../../features/membership/join-service.ts';
+import { JoinTokenService } from '../../../../features/membership/join-token-service.ts';
 import { MembershipStore } from '../../../../features/membership/membership-store.ts';
 import type { IpamSnapshot } from '../../../../ipam/allocator-types.ts';
 import { StateFileName } from '../../../../lib/api/host-resource-names.ts';
@@ -86,7 +86,7 @@ async function writeAll(dbPrefix: string): Promise<void> {
     mesh: { registerChannel: () => ({}) },
     membershipStore: { saveSync: () => {} },
   });
-  new JoinService(context, {}).issueToken({
+  new JoinTokenService(context).issueToken({
     validMs: 60_000,
     uses: 1,
   });
