@@ -125,6 +125,10 @@ export class FeatureFacts {
   /** The DNS name of each placed Compose service without the domain, once for each of its hosts. */
   readonly placedNames = new ProvidedFact<readonly { name: string; host: PeerName }[]>([]);
 
+  // Written by kubernetes.
+  /** The name of the cluster's node on which each peer runs, by formatted peer name. */
+  readonly nodeNames = new ProvidedFact<ReadonlyMap<string, string>>(new Map());
+
   // Written by access.
   /** The keys are the publications' texts. A publication without an entry is open. */
   readonly publishedPortRules = new ProvidedFact<ReadonlyMap<string, PublishedPortRules>>(

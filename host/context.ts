@@ -5,6 +5,7 @@ import type { PeerName } from '../lib/core/peer-name.ts';
 import type { MeshRunner } from '../mesh/io/mesh-runner.ts';
 import type { NameLookup } from '../mesh/io/resolve-target.ts';
 import type { PolicyAuthority } from '../mesh/members/enforced-policies.ts';
+import type { PreparedRotation } from '../mesh/members/membership-types.ts';
 import type { NetworkMembership } from '../mesh/members/network-membership.ts';
 import type { Mesh } from '../mesh/mesh.ts';
 import type { HostNetwork } from './host-network.ts';
@@ -25,6 +26,7 @@ export interface MeshContext<Config = unknown, State = unknown> extends HostCont
   readonly members: NetworkMembership | null;
   /** The certificate authority that signs rules and routes, or null without a password. */
   readonly authority: PolicyAuthority | null;
+  readonly passwordStorage: PasswordStorage;
   /**
    * Returns whether this router is known to have the network's records. Check it before deleting
    * anything because a record is missing. Never wait for it, because it stays false on a host that
@@ -38,6 +40,22 @@ export interface MeshContext<Config = unknown, State = unknown> extends HostCont
   readonly hasWaitedForPeers: () => boolean;
   /** Asks for frequent liveness probes of a host, so that its failure is noticed sooner. */
   readonly watchHost: (peer: PeerName) => void;
+}
+
+/** The places in which a rotation saves the new password, before any other host learns of it. */
+interface PasswordStorage {
+  /**
+   * Stores the password in the cluster's Secret, and returns a description of the Secret. The
+   * rotation must not happen if this fails. It is null outside Kubernetes.
+   */
+  readonly storeInCluster:
+    | ((password: string, removed: readonly string[]) => Promise<string>)
+    | null;
+  /**
+   * Saves a rotation on this host, and then performs it.
+   * @throws {WeaveError} With code `state-unwritable`, in which case nothing has changed.
+   */
+  commitRotation(rotation: PreparedRotation): void;
 }
 
 /** The peers that this host dials. */

@@ -136,11 +136,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   );
   const publications = startPublications({ ...context, sleeve, portRules }, published);
   context.register({ routes: createGatewayRoutes(gateway, rules) });
-  const membership = startMembership(context, {
-    rules,
-    grants,
-    onRemoved: () => gateway.lans.directory.update(),
-  });
+  startMembership(context);
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).
   if (isTapHandedOver) {
@@ -194,7 +190,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await peers.initialDialsStarted;
   lifecycle.throwIfAborted();
   const { exit } = base;
-  kubernetes?.start(context, { cni, cluster, reporter, peerCommands, exit, rotator: membership });
+  kubernetes?.start(context, { cni, cluster, reporter, peerCommands, exit });
   return { context, dataPlane, systemd };
 }
 

@@ -13,10 +13,10 @@ import { RateLimitedLog } from '../../lib/core/log.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
+import { prepareUnattendedRotation } from '../../mesh/members/member-change.ts';
 import type { MemberSummary } from '../../mesh/members/membership-types.ts';
 import { findOtherAdmin } from './hand-over-conditions.ts';
 import type { MemberChangeContext } from './member-change-plan.ts';
-import type { RemovalAndRotationService } from './removal-and-rotation-service.ts';
 
 const Kind = { query: 0, ready: 1, released: 2 } as const;
 const NONCE_BYTES = 8;
@@ -38,7 +38,6 @@ interface Attempt {
 
 export class HandOverService {
   readonly #context: MemberChangeContext;
-  readonly #rotation: Pick<RemovalAndRotationService, 'demoteFounder'>;
   readonly #sender: GossipSender;
   readonly #log: RateLimitedLog;
   readonly #replyLimiter: TokenBucket;
@@ -47,13 +46,9 @@ export class HandOverService {
   /** The nonce of the attempt for which this founder last granted itself its workloads, in hex. */
   #preparedNonce = '';
 
-  constructor(
-    context: MemberChangeContext,
-    rotation: Pick<RemovalAndRotationService, 'demoteFounder'>,
-  ) {
+  constructor(context: MemberChangeContext) {
     const { env, mesh } = context;
     this.#context = context;
-    this.#rotation = rotation;
     this.#log = new RateLimitedLog(env);
     this.#replyLimiter = new TokenBucket(REPLY_RATE, env.clock.nowMs());
     this.#grantLimiter = new TokenBucket(GRANT_RATE, env.clock.nowMs());
@@ -103,7 +98,7 @@ export class HandOverService {
 
   /** Rotates the password if the founder is ready, and returns whether it has confirmed. */
   #advance({ founder, reply }: Attempt, caKey: string): boolean {
-    const { members, authority } = this.#context;
+    const { members, authority, passwordStorage } = this.#context;
     authority.assertAdmin();
     const hasReplied = (kind: number): boolean =>
       reply?.kind === kind && equalBytes(reply.subject, this.#subjectOf(kind));
@@ -113,7 +108,9 @@ export class HandOverService {
       const text = `this host has joined as an admin, but the network was not handed over, because ${obstacle}. To make this host the only admin, run 'weave password rotate'`;
       throw new RequestError('hand-over-refused', text, 409);
     }
-    if (hasReplied(Kind.ready)) this.#rotation.demoteFounder(founder);
+    if (!hasReplied(Kind.ready)) return false;
+    const password = members.generatePassword();
+    passwordStorage.commitRotation(prepareUnattendedRotation(this.#context, password, [], founder));
     return false;
   }
 
@@ -182,11 +179,11 @@ export class HandOverService {
    * since an interrupted one. Returns whether the successor may rotate.
    */
   #prepare(nonce: Uint8Array, successor: PeerName): boolean {
-    const { grants, joinTokens, env, isReady } = this.#context;
+    const { members, facts, joinTokens, env, isReady } = this.#context;
     if (!isReady() || !joinTokens.isSuccessor(successor)) return false;
     if (nonce.toHex() === this.#preparedNonce) return true;
     if (!this.#grantLimiter.tryTake(env.clock.nowMs())) return false;
-    grants?.grantOwnWorkloads();
+    members.setPolicies(facts.ownGrants.value);
     this.#preparedNonce = nonce.toHex();
     return true;
   }

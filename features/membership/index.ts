@@ -14,14 +14,12 @@ import {
 import { JoinAdmission } from './join-admission.ts';
 import { JoinListener } from './join-listener.ts';
 import { JoinTokenService } from './join-token-service.ts';
-import type { MemberChangeContext } from './member-change-plan.ts';
 import { buildMembersReport, readMemberDirectory } from './member-directory.ts';
 import { MembershipMonitor } from './membership-monitor.ts';
 import { type RejoiningRouter, RejoinService } from './rejoin-service.ts';
 import { RemovalAndRotationService } from './removal-and-rotation-service.ts';
 import { isUnderlayLinkUp } from './underlay-link.ts';
 
-export { createAuthority } from './member-directory.ts';
 export { findForkWarning, findNetworkRejectionReason } from './membership-monitor.ts';
 export { type ConfiguredPassword, MembershipStore } from './membership-store.ts';
 export { PASSWORD_OUTDATED } from './problems.ts';
@@ -30,13 +28,11 @@ const MEMBER_POLL_INTERVAL_MS = 1_000;
 const MEMBER_CHECK_INTERVAL_MS = 30_000;
 
 /**
- * Starts admitting hosts and tracking the members. Returns null if the network has no password.
- * Call this before the mesh starts.
+ * Starts admitting hosts and tracking the members. Call this before the mesh starts.
  */
 export function startMembership(
   context: MembershipContext & { readonly networkOptions: NetworkWideOptions },
-  features: Pick<MemberChangeContext, 'rules' | 'grants' | 'onRemoved'>,
-): RemovalAndRotationService | null {
+): void {
   const { config, env, runner, membershipStore } = context;
   const joinTokens = new JoinTokenService(context);
   const admission = new JoinAdmission(context, joinTokens, context.networkOptions);
@@ -46,11 +42,11 @@ export function startMembership(
   context.register({
     routes: createJoinTokenRoutes(joinTokens, context.authority, context.names?.domain),
   });
-  if (!hasMembers(context)) return null;
+  if (!hasMembers(context)) return;
 
-  const changeContext = { ...context, ...features, joinTokens };
+  const changeContext = { ...context, joinTokens };
   const service = new RemovalAndRotationService(changeContext);
-  context.register({ routes: [createHandOverRoute(new HandOverService(changeContext, service))] });
+  context.register({ routes: [createHandOverRoute(new HandOverService(changeContext))] });
   const monitor = new MembershipMonitor(context);
   const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
   env.health.watch(() => findLinkFault(context, isLinkUp));
@@ -74,7 +70,6 @@ export function startMembership(
     }),
     report: () => ({ members: buildMembersReport(context) }),
   });
-  return service;
 }
 
 /** Lets this router join the network with a token while it is running. */

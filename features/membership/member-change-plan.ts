@@ -12,13 +12,22 @@ import type {
   MembersChangeSummary,
   RevokedJoinToken,
 } from '../../lib/api/membership-endpoints.ts';
+import type { Fact } from '../../lib/core/facts.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { isConfirmedName } from '../../mesh/members/certified-host-names.ts';
-import { formatFullGrantKey, listHolders, listNamedHolders } from '../../mesh/members/grants.ts';
-import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.ts';
-import { formatCertificateKey } from '../../mesh/members/network-membership.ts';
-import { formatPolicyKey } from '../../mesh/members/trust-store.ts';
+import { formatFullGrantKey } from '../../mesh/members/grants.ts';
+import {
+  decideFates,
+  type EntryOutcome,
+  formatEntryId,
+  isHeldBy,
+  isHost,
+  type MemberChangeIntent,
+  type MemberOrPolicy,
+} from '../../mesh/members/member-change.ts';
+import type { MemberSummary } from '../../mesh/members/membership-types.ts';
+import type { RemovalWarning } from '../facts.ts';
 import type { MemberContext } from './context.ts';
 import type { JoinTokenService } from './join-token-service.ts';
 import {
@@ -34,38 +43,12 @@ import {
  */
 export type KeptTrustEntries = ReadonlyMap<string, ListedEntry>;
 
-export interface MemberChangeIntent {
-  readonly peersToRemove: ReadonlySet<PeerName>;
-  /**
-   * Whether to force a password rotation. Removing only worker hosts does not normally need one,
-   * because workers do not know the password.
-   */
-  readonly mustRotate: boolean;
-  /**
-   * A cutoff, as a Unix time in milliseconds. Hosts, rules and route approvals that were first seen
-   * after this time are dropped. Infinity means that there is no cutoff.
-   */
-  readonly cutoffMs: number;
-  /**
-   * The hosts, rules and route approvals that the user agreed to keep when previewing the change,
-   * or null if there was no preview.
-   */
-  readonly approvedEntries: KeptTrustEntries | null;
+export type ChangeIntent = MemberChangeIntent<KeptTrustEntries> & {
   /** Whether the tokens with which the removed workers joined stay valid. */
   readonly keepToken?: boolean | undefined;
-}
-
-export type MemberChangeContext = MemberContext & {
-  /** Called after hosts have been removed, so that other features forget them immediately. */
-  readonly onRemoved?: () => void;
-  readonly joinTokens: JoinTokenService;
-  /** The service of features/access, or null if grants do not apply. */
-  readonly grants: { grantOwnWorkloads(): void } | null;
-  readonly rules: {
-    /** Returns a warning for each name of a rule's target that ends with the given hosts. */
-    describeRemoval(hosts: ReadonlySet<PeerName>): readonly string[];
-  } | null;
 };
+
+export type MemberChangeContext = MemberContext & { readonly joinTokens: JoinTokenService };
 
 export interface MemberChangePlan {
   readonly summary: MembersChangeSummary;
@@ -85,68 +68,20 @@ export interface MemberChangePlan {
   readonly remainingHosts: ReadonlyMap<PeerName, ListedHost>;
 }
 
-type MemberOrPolicy = MemberSummary | PolicySummary;
-type EntryOutcome = 'kept' | 'removed' | 'departed' | 'too-new' | 'unapproved' | 'shadowed';
-
-const isHost = (entry: MemberOrPolicy): entry is MemberSummary => 'keyId' in entry;
-
-/**
- * Returns a unique ID for a host, rule or route approval. A host's ID includes both its peer name
- * and its key, because the same key can be certified for several peer names.
- */
-export const formatEntryId = (entry: MemberOrPolicy): string =>
-  isHost(entry) ? formatCertificateKey(entry) : formatPolicyKey(entry);
-
-export function planChange(
-  intent: MemberChangeIntent,
-  context: MemberChangeContext,
-): MemberChangePlan {
-  const { members, mesh, kubernetes } = context;
-  const { peersToRemove, approvedEntries } = intent;
+export function planChange(intent: ChangeIntent, context: MemberChangeContext): MemberChangePlan {
+  const { members, mesh, facts } = context;
+  const { peersToRemove, rotation: demand } = intent;
+  const approvedEntries = demand.kind === 'confirmed' ? demand.approved : null;
   const directory = readMemberDirectory(context);
-  // Find the hosts to remove that have no certificate, even if they once had one. They
-  // authenticate with the network password, so removing them requires a password rotation.
-  const keyless = [...peersToRemove].filter(
-    (name) =>
-      members.store.holderOf(name) === null &&
-      (!members.isRevoked(name) || directory.legacyPeers.includes(name)),
+  const { rotates, isRepeat, keys, keyless, expired, fates, keptNames } = decideFates(
+    intent,
+    context,
   );
-  const rotates =
-    intent.mustRotate || keyless.length > 0 || members.needsRotationToRemove([...peersToRemove]);
-  const keys = directory.certifiedKeys.filter(({ name }) => name !== members.name);
-  // An expired host would return with its token, unless a rotation ends that token.
-  const expired = rotates ? [] : [...peersToRemove].filter((name) => members.expiredKeyOf(name));
-  const isRepeat =
-    !rotates && expired.length === 0 && !keys.some(({ name }) => peersToRemove.has(name));
-  const policies = rotates ? members.activePolicies() : [];
-
-  const fates = new Map<MemberOrPolicy, EntryOutcome>();
-  const keptNames = new Set<PeerName>();
-  const decide = (entry: MemberOrPolicy): EntryOutcome => {
-    if (isHost(entry) && peersToRemove.has(entry.name)) return 'removed';
-    // An admin host that has left the network still knows the password, so it can only be removed
-    // by rotating the password.
-    const hasLeft = !isRepeat && isHost(entry) && mesh.hasLeftPermanently(entry.name);
-    if (hasLeft && (rotates || !members.needsRotationToRemove([entry.name]))) return 'departed';
-    if (isHost(entry) && keptNames.has(entry.name)) return 'shadowed';
-    if (entry.firstSeenMs > intent.cutoffMs) return 'too-new';
-    if (rotates && approvedEntries?.has(formatEntryId(entry)) === false) return 'unapproved';
-    return 'kept';
-  };
-  // If several host keys have the same peer name, only the first acceptable key is kept. The keys
-  // for each name are already sorted in byte order, which is their order of precedence.
-  for (const key of keys) {
-    fates.set(key, decide(key));
-    if (fates.get(key) === 'kept') keptNames.add(key.name);
-  }
-  // A grant ends with its last holder and a publication with either host.
-  const isHeldBy = (names: Iterable<PeerName>) => {
-    const held = [members.name, ...names].flatMap((name) => members.store.unrevokedKeysOf(name));
-    const holders = new Set(held.flatMap(listHolders));
-    return (entry: PolicySummary) => listNamedHolders(entry).every((each) => holders.has(each));
-  };
-  const [wasHeld, isHeld] = [isHeldBy(keys.map(({ name }) => name)), isHeldBy(keptNames)];
-  for (const entry of policies.filter(isHeld)) fates.set(entry, decide(entry));
+  const wasHeld = isHeldBy(
+    members,
+    keys.map(({ name }) => name),
+  );
+  const isHeld = isHeldBy(members, keptNames);
   const endedPublications = members
     .activePolicies()
     .filter((entry) => entry.type === 'publication' && wasHeld(entry) && !isHeld(entry))
@@ -193,7 +128,7 @@ export function planChange(
     ),
     unknownEntries: members.unknownEntryCount,
     demoted: [...remainingHosts.values()].filter(
-      ({ role, peer }) => role === 'admin' && !kubernetes?.nodeOf(peer),
+      ({ role, peer }) => role === 'admin' && !facts.nodeNames.value.has(peer),
     ),
     disconnected: directory.legacyPeers
       .filter((name) => !peersToRemove.has(name))
@@ -216,7 +151,7 @@ export function planChange(
       revokedTokens: describeRevokedTokens(rotates ? 'all' : tokensToRevoke, context, directory),
       unreachable: listUnreachable(remainingHosts, mesh),
       aftermath: [
-        ...(context.rules?.describeRemoval(removedNames) ?? []),
+        ...selectRemovalWarnings(facts.removalWarnings, removedNames),
         ...endedPublications.map((text) => `the publication of ${text} ends with its host.`),
         ...(rotates ? describeRenames(context, keptNames) : []),
         ...(ring === undefined ? [] : describeRingLeftovers(ring, isAccountedFor)),
@@ -230,6 +165,17 @@ export function planChange(
     removedLegacyPeers: keyless,
     remainingHosts,
   };
+}
+
+/** Returns what becomes of the names in access rules if these hosts are removed. */
+function selectRemovalWarnings(
+  warnings: Fact<readonly RemovalWarning[]>,
+  removed: ReadonlySet<PeerName>,
+): Set<string> {
+  const applies = ({ ifRemoved, unlessRemoved }: RemovalWarning): boolean =>
+    ifRemoved.every((group) => group.some((name) => removed.has(name))) &&
+    (unlessRemoved === undefined || !removed.has(unlessRemoved));
+  return new Set(removed.size === 0 ? [] : warnings.value.filter(applies).map(({ text }) => text));
 }
 
 /** Returns whether a token admits new hosts, or lets its ephemeral hosts return. */

@@ -5,12 +5,9 @@
 import { createHostLabeler, type HostLabeler } from '../../lib/api/host-labels.ts';
 import type { MembershipReport } from '../../lib/api/status-report.ts';
 import { computeHostId, formatFingerprint } from '../../lib/core/crypto/host-key.ts';
-import { RequestError } from '../../lib/core/errors.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
-import { escapeUnprintable, joinLabels, toSafeWord } from '../../lib/core/untrusted-text.ts';
-import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
+import { escapeUnprintable, toSafeWord } from '../../lib/core/untrusted-text.ts';
 import type { AuthenticatedHost, MemberSummary } from '../../mesh/members/membership-types.ts';
-import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import type { PolicyEntry } from '../../mesh/members/trust-record.ts';
 import type { MemberContext, MembershipContext } from './context.ts';
 
@@ -27,8 +24,6 @@ const PLACEMENT_TEXT = /^([\w-]+) [\da-f-]+ ((?:[\da-f]{2}:){5}[\da-f]{2}) \w+(?
 /** Matches the text of a grant: a subject, and a join token or a host's peer name and key ID. */
 const GRANT_TEXT =
   /^([\w.:-]*\*?) (?:(token:[\da-f]{16})|((?:[\da-f]{2}:){5}[\da-f]{2}) [\da-f]{32})$/;
-
-export const MAX_NAMED_ADMINS = 5;
 
 /** The known hosts at one point in time. */
 export interface MemberDirectory {
@@ -112,48 +107,6 @@ export function readMemberDirectory(context: MemberContext): MemberDirectory {
 /** Returns a host's certified name, or else its peer name. */
 export const certifiedNameOf = ({ members }: MembershipContext, peer: PeerName): string =>
   members?.hostNames.nameOf(peer) ?? formatPeerName(peer);
-
-/** Creates the authority with which the features sign changes. It needs only the mesh. */
-export function createAuthority(
-  { mesh, store }: Pick<MembershipContext, 'mesh' | 'store'>,
-  members: NetworkMembership,
-): PolicyAuthority {
-  const findNickname = (peer: PeerName): string =>
-    members.hostNames.nameOf(peer) ||
-    mesh.topology.peers.get(peer)?.nickname ||
-    store.state.memberNicknames[formatPeerName(peer)] ||
-    '';
-  const assertAdmin = (): void => {
-    if (members.isAdmin) return;
-    const admins = members
-      .list()
-      .filter(
-        ({ name, isAdmin, status }) => isAdmin && status === 'active' && name !== members.name,
-      )
-      .map(({ name }) => name)
-      .filter((name) => !mesh.hasLeftPermanently(name))
-      .sort((a, b) => Number(mesh.canReach(b)) - Number(mesh.canReach(a)));
-    const hosts = [members.name, ...admins];
-    const nicknames = new Map(Object.entries(store.state.memberNicknames));
-    for (const name of hosts) {
-      const nickname = members.hostNames.displayName(name, findNickname(name));
-      if (nickname) nicknames.set(formatPeerName(name), nickname);
-    }
-    const label = createHostLabeler(nicknames);
-    const [self, ...others] = hosts.map((name) => label(formatPeerName(name)));
-    const advice =
-      admins.length === 0
-        ? "It knows of no admin. Launch a host with the saved network password, or if that is lost, run 'weave password rotate --force'."
-        : `Run this command on an admin: ${joinLabels(others, MAX_NAMED_ADMINS)}.`;
-    throw new RequestError('not-admin', `${self} is a worker. ${advice}`, 403);
-  };
-  return {
-    members,
-    assertAdmin,
-    isSynced: () => mesh.isMembershipSynced(),
-    nicknameOf: (peer) => findNickname(peer) || formatPeerName(peer),
-  };
-}
 
 /** Matches a rule's canonical text, such as `web [db]:5432/TCP`. */
 const RULE_TEXT = /^([\w.:/-]+) \[([\w.:/-]+)\](?::([\d-]+)\/(\w+))?$/;

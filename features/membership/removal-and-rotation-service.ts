@@ -8,7 +8,6 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
-import type {} from '../../ipam/allocator-types.ts';
 import type {
   ChangeMembersReply,
   ChangeMembersRequest,
@@ -23,18 +22,16 @@ import type { RangeOwnerStatus } from '../../lib/core/protocol-status.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { joinLabels } from '../../lib/core/untrusted-text.ts';
 import { explainLocalMemberStatus } from '../../lib/health/connection-problems.ts';
-import { formatFullGrantKey } from '../../mesh/members/grants.ts';
-import type { MemberSummary, PolicySummary } from '../../mesh/members/membership-types.ts';
+import { formatEntryId, type MemberOrPolicy } from '../../mesh/members/member-change.ts';
+import type { MemberSummary } from '../../mesh/members/membership-types.ts';
 import {
-  formatEntryId,
+  type ChangeIntent,
   type KeptTrustEntries,
   listUnreachable,
   type MemberChangeContext,
-  type MemberChangeIntent,
   type MemberChangePlan,
   planChange,
 } from './member-change-plan.ts';
-import { MAX_NAMED_ADMINS } from './member-directory.ts';
 
 const POLL_MS = 50;
 /** How long to wait for the neighbours to confirm a change. They normally need one RTT. */
@@ -43,35 +40,43 @@ const CONFIRMATION_TIMEOUT_MS = 5_000;
 const RELEASE_TIMEOUT_MS = 5_000;
 /** Maximum number of previews that can await confirmation. The oldest one is discarded. */
 const MAX_PREVIEWS = 8;
+const MAX_NAMED_ADMINS = 5;
 
-/** How a rotation treats this host's own certificate. */
-interface OwnCertificateChange {
-  /** Whether `--force` was given, which lifts the certificate's unknown restrictions. */
-  readonly force: boolean;
-  /** The host name at the time of the preview, or null to keep the current one. */
-  readonly hostName: string | null;
+/** What the operator has seen in a preview, and agreed to. */
+type Approval =
+  | { readonly kind: 'no-preview' }
+  | { readonly kind: 'removal' }
+  | {
+      readonly kind: 'rotation';
+      readonly kept: KeptTrustEntries;
+      /** This host's name in the preview, because `kept` lists only the other hosts. */
+      readonly hostName: string | null;
+    };
+
+function decideRotation(
+  { remove, since }: ChangeMembersRequest,
+  approval: Approval,
+  isAdmin: boolean,
+): ChangeIntent['rotation'] {
+  const cutoffMs = since === undefined ? Infinity : Date.parse(since);
+  if (approval.kind === 'rotation') return { kind: 'confirmed', cutoffMs, approved: approval.kept };
+  const isPlainRemoval = remove.length > 0 && since === undefined && isAdmin;
+  return isPlainRemoval ? { kind: 'if-needed' } : { kind: 'required', cutoffMs };
 }
 
-/** What the preview of a rotation showed. Both fields are null if it showed no rotation. */
-interface Preview {
-  readonly kept: KeptTrustEntries | null;
-  /** This host's name, because `kept` lists only the other hosts. */
-  readonly hostName: string | null;
+function decideStep({ dryRun }: ChangeMembersRequest, approval: Approval, plan: MemberChangePlan) {
+  if (dryRun === true) return 'preview';
+  if (plan.summary.rotation === null) return 'revoke-keys';
+  // A removal that has come to need a rotation since its preview must be confirmed again.
+  return approval.kind === 'removal' ? 'preview' : 'rotate';
 }
 
-const NO_PREVIEW: Preview = { kept: null, hostName: null };
-const PLAIN_ROTATION = {
-  mustRotate: true,
-  cutoffMs: Number.POSITIVE_INFINITY,
-  approvedEntries: null,
-} as const;
+type SavedPassword = Pick<MembersChangeResult, 'passwordFile' | 'password'>;
 
 export class RemovalAndRotationService {
   readonly #context: MemberChangeContext;
   /** The pending previews, by ID. */
-  readonly #previews = new LRUCache<string, Preview>({
-    max: MAX_PREVIEWS,
-  });
+  readonly #previews = new LRUCache<string, Approval>({ max: MAX_PREVIEWS });
 
   constructor(context: MemberChangeContext) {
     this.#context = context;
@@ -84,54 +89,29 @@ export class RemovalAndRotationService {
    *   `preview-expired` if the preview ID is unknown.
    */
   async changeMembers(request: ChangeMembersRequest): Promise<ChangeMembersReply> {
-    const { members } = this.#context;
-    const { force = false, since, dryRun = false, previewId, keepToken } = request;
+    const { members, authority } = this.#context;
+    const { force = false, previewId, keepToken } = request;
     const peersToRemove = new Set(request.remove.map(parseName));
-    if (!force) this.#context.authority.assertAdmin();
+    if (!force) authority.assertAdmin();
+    const approval = this.#takeApproval(previewId);
     // Another admin can influence these checks, so they must not block a confirmed change.
-    if (previewId === undefined) this.#validate(peersToRemove, force);
-    const { kept: approvedEntries, hostName } =
-      previewId === undefined ? NO_PREVIEW : this.#takePreview(previewId);
-    const mustRotate =
-      peersToRemove.size === 0 ||
-      since !== undefined ||
-      approvedEntries !== null ||
-      !members.isAdmin;
-    const cutoffMs = since === undefined ? Number.POSITIVE_INFINITY : Date.parse(since);
-    const intent = { peersToRemove, mustRotate, cutoffMs, approvedEntries, keepToken };
+    if (approval.kind === 'no-preview') this.#validate(peersToRemove, force);
+    const rotation = decideRotation(request, approval, members.isAdmin);
+    const intent = { peersToRemove, rotation, keepToken };
     const plan = this.#planRepeat(intent) ?? planChange(intent, this.#context);
     if (keepToken === true && plan.summary.rotation !== null) {
       const text =
         'nothing was changed, because this removal changes the password, which revokes all join tokens; omit --keep-token';
       throw new RequestError('member-invalid', text, 409);
     }
-    const isRotationUnconfirmed =
-      previewId !== undefined && approvedEntries === null && plan.summary.rotation !== null;
-    return dryRun || isRotationUnconfirmed
-      ? this.#preview(plan)
-      : await this.#apply(plan, peersToRemove, { force, hostName });
-  }
-
-  /**
-   * Rotates to a password from `generatePassword` that is already in the Kubernetes Secret, and
-   * removes the given peers. On a worker, the rotation has no link to the former CA key.
-   * @throws If the new state cannot be saved. Nothing has changed in that case.
-   */
-  rotateTo(password: string, removedPeers: readonly string[]): void {
-    const peersToRemove = new Set(removedPeers.map(parseName));
-    this.#rotate(planChange({ ...PLAIN_ROTATION, peersToRemove }, this.#context), password);
-  }
-
-  /**
-   * Rotates the password, and leaves the grant `*` of the founder out of the snapshot.
-   * @throws If the new state cannot be saved. Nothing has changed in that case.
-   */
-  demoteFounder(founder: MemberSummary): void {
-    const plan = planChange({ ...PLAIN_ROTATION, peersToRemove: new Set() }, this.#context);
-    const keptEntries = new Map(plan.keptEntries);
-    keptEntries.delete(formatFullGrantKey(founder));
-    const password = this.#context.members.generatePassword();
-    this.#rotate({ ...plan, keptEntries, founder: founder.name }, password);
+    const step = decideStep(request, approval, plan);
+    if (step === 'preview') return this.#preview(plan);
+    const removed = new Set([...plan.removedNames, ...peersToRemove]);
+    const addresses = countAddresses(this.#listOwners(removed));
+    // The change is made in the same turn of the event loop as its plan, except on Kubernetes.
+    const saved =
+      step === 'rotate' ? await this.#rotate(plan, approval, force) : this.#revokeKeys(plan);
+    return { ...(await this.#awaitResult(plan, removed, addresses)), ...saved };
   }
 
   /**
@@ -139,17 +119,12 @@ export class RemovalAndRotationService {
    * never changes the password, although `--since` or an earlier preview asks for that.
    * @throws {RequestError} With code `member-invalid` if `--since` still has entries to drop.
    */
-  #planRepeat(intent: MemberChangeIntent): MemberChangePlan | null {
-    const { peersToRemove, cutoffMs, approvedEntries } = intent;
+  #planRepeat(intent: ChangeIntent): MemberChangePlan | null {
+    const { peersToRemove, rotation } = intent;
     if (peersToRemove.size === 0 || !this.#context.members.isAdmin) return null;
     // A stolen admin must not be able to cancel a confirmed `--since` by removing the hosts first.
-    if (approvedEntries !== null && Number.isFinite(cutoffMs)) return null;
-    const unforced = {
-      mustRotate: false,
-      cutoffMs: Number.POSITIVE_INFINITY,
-      approvedEntries: null,
-    };
-    const plan = planChange({ ...intent, ...unforced }, this.#context);
+    if (rotation.kind === 'confirmed' && Number.isFinite(rotation.cutoffMs)) return null;
+    const plan = planChange({ ...intent, rotation: { kind: 'if-needed' } }, this.#context);
     if (!plan.isRepeat) return null;
     if (!planChange(intent, this.#context).summary.rotation?.tooNew.length) return plan;
     const text =
@@ -158,7 +133,7 @@ export class RemovalAndRotationService {
   }
 
   #validate(remove: ReadonlySet<PeerName>, force: boolean): void {
-    const { members, kubernetes } = this.#context;
+    const { members, facts } = this.#context;
     if (remove.has(members.name)) {
       const text =
         "a host cannot remove itself; run this command on another admin, or run 'weave reset' on this host";
@@ -166,8 +141,8 @@ export class RemovalAndRotationService {
     }
     for (const name of remove) {
       // A removed node would read the new password from the Kubernetes Secret and rejoin.
-      const node = kubernetes?.nodeOf(formatPeerName(name)) ?? null;
-      if (node === null) continue;
+      const node = facts.nodeNames.value.get(formatPeerName(name));
+      if (node === undefined) continue;
       const text = `${node} is a node of this cluster and would rejoin within seconds; run '${sh`kubectl delete node ${node}`}' instead, which removes it from the network a minute later`;
       throw new RequestError('member-is-node', text, 409);
     }
@@ -183,13 +158,14 @@ export class RemovalAndRotationService {
     this.#previews.set(
       previewId,
       summary.rotation === null
-        ? NO_PREVIEW
-        : { kept: keptEntries, hostName: hostNames.nameOf(name) },
+        ? { kind: 'removal' }
+        : { kind: 'rotation', kept: keptEntries, hostName: hostNames.nameOf(name) },
     );
     return { ...summary, isApplied: false, previewId };
   }
 
-  #takePreview(previewId: string): Preview {
+  #takeApproval(previewId: string | undefined): Approval {
+    if (previewId === undefined) return { kind: 'no-preview' };
     const preview = this.#previews.get(previewId);
     this.#previews.delete(previewId);
     if (preview !== undefined) return preview;
@@ -198,41 +174,64 @@ export class RemovalAndRotationService {
     throw new RequestError('preview-expired', text, 409);
   }
 
-  /** Makes the change. Call this in the same turn of the event loop as `planChange`. */
-  async #apply(
+  #revokeKeys({ removedNames, tokenIds }: MemberChangePlan): SavedPassword {
+    const { members, membershipStore } = this.#context;
+    members.removeWorkers(removedNames, tokenIds);
+    // A repeated removal changes nothing, but must not succeed before the first one is saved.
+    membershipStore.handleMembershipChanged();
+    return { passwordFile: null, password: null };
+  }
+
+  /** @param force Whether to lift the unknown restrictions of this host's certificate. */
+  async #rotate(
     plan: MemberChangePlan,
-    requested: ReadonlySet<PeerName>,
-    own: OwnCertificateChange,
-  ): Promise<MembersChangeResult> {
-    const { members, membershipStore, mesh, kubernetes } = this.#context;
-    const { summary, removedNames, remainingHosts } = plan;
-    const removed = new Set([...removedNames, ...requested]);
-    const addresses = countAddresses(this.#listOwners(removed));
-    const changed = !plan.isRepeat || plan.tokenIds.length > 0;
-    let saved: Pick<MembersChangeResult, 'passwordFile' | 'password'>;
-    if (summary.rotation === null) {
-      members.removeWorkers(removedNames, plan.tokenIds);
-      // A repeated removal changes nothing, but must not succeed before the first one is saved.
-      membershipStore.handleMembershipChanged();
-      saved = { passwordFile: null, password: null };
-    } else {
-      const password = members.generatePassword();
-      const secret =
-        kubernetes &&
-        (await kubernetes.storeNewPassword(password, removedNames.map(formatPeerName)));
-      this.#rotate(plan, password, own);
-      const passwordFile = secret ?? membershipStore.passwordFile;
-      saved = { passwordFile, password: passwordFile === null ? password : null };
-    }
-    this.#context.onRemoved?.();
+    approval: Approval,
+    force: boolean,
+  ): Promise<SavedPassword> {
+    const { keptEntries: kept, removedNames, removedLegacyPeers } = plan;
+    const { members, membershipStore, passwordStorage } = this.#context;
+    const { storeInCluster } = passwordStorage;
+    const password = members.generatePassword();
+    const secret =
+      storeInCluster && (await storeInCluster(password, removedNames.map(formatPeerName)));
+    const keeps = (entry: MemberOrPolicy): boolean => kept.has(formatEntryId(entry));
+    const hostNameOf = (member: MemberSummary): string | null => {
+      if (member.name === members.name)
+        return approval.kind === 'rotation' ? approval.hostName : null;
+      const listed = kept.get(formatEntryId(member));
+      return listed?.type === 'host' ? (listed.hostName ?? null) : null;
+    };
+    passwordStorage.commitRotation(
+      members.prepareRotation({
+        keepsMember: keeps,
+        keepsPolicy: keeps,
+        hostNameOf,
+        removedLegacyPeers,
+        resetsOwnCertificate: force,
+        password,
+      }),
+    );
+    const passwordFile = secret ?? membershipStore.passwordFile;
+    return { passwordFile, password: passwordFile === null ? password : null };
+  }
+
+  /**
+   * Waits for the effects of a change that has been made, and describes them.
+   * @param addresses The number of addresses that the removed hosts owned before the change.
+   */
+  async #awaitResult(
+    { summary, remainingHosts, isRepeat, tokenIds }: MemberChangePlan,
+    removed: ReadonlySet<PeerName>,
+    addresses: number,
+  ): Promise<Omit<MembersChangeResult, keyof SavedPassword>> {
+    const changed = !isRepeat || tokenIds.length > 0;
     // After a forced rotation, this host is alone.
     const isAlone = summary.rotation?.isNewCa === true;
     const confirmations = isAlone || !changed ? 0 : await this.#awaitConfirmations(remainingHosts);
     const pending = await this.#awaitRelease(removed);
-    const unreachable = listUnreachable(remainingHosts, mesh);
+    const unreachable = listUnreachable(remainingHosts, this.#context.mesh);
     return {
       ...summary,
-      ...saved,
       isApplied: true,
       changed,
       unreachable,
@@ -241,32 +240,6 @@ export class RemovalAndRotationService {
       addresses: Math.max(0, addresses - countAddresses(pending)),
       faults: pending.map((owner) => this.#explainPendingRelease(owner, unreachable)),
     };
-  }
-
-  #rotate(
-    plan: MemberChangePlan & { readonly founder?: PeerName },
-    password: string,
-    own?: OwnCertificateChange,
-  ): void {
-    const { keptEntries: kept, removedLegacyPeers, founder } = plan;
-    const { members, membershipStore } = this.#context;
-    const keeps = (entry: MemberSummary | PolicySummary): boolean => kept.has(formatEntryId(entry));
-    const hostNameOf = (member: MemberSummary): string | null => {
-      if (member.name === members.name) return own?.hostName ?? null;
-      const listed = kept.get(formatEntryId(member));
-      return listed?.type === 'host' ? (listed.hostName ?? null) : null;
-    };
-    membershipStore.commitRotation(
-      members.prepareRotation({
-        keepsMember: keeps,
-        keepsPolicy: keeps,
-        hostNameOf,
-        removedLegacyPeers,
-        founder,
-        resetsOwnCertificate: own?.force === true,
-        password,
-      }),
-    );
   }
 
   /** Waits for the remaining neighbours to confirm the change, and returns how many have. */

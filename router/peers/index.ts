@@ -1,6 +1,6 @@
 /** Creates the mesh and its connections to peers, and serves commands such as `weave connect`. */
 
-import { createAuthority, findForkWarning } from '../../features/membership/index.ts';
+import { findForkWarning } from '../../features/membership/index.ts';
 import type { HostContext } from '../../host/context.ts';
 import { BRIDGE_LOOP_MAX_FRAMES_PER_SECOND } from '../../host/index.ts';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.ts';
@@ -15,6 +15,7 @@ import { RECORD_UNREADABLE } from '../../mesh/problems.ts';
 import type { MeshStatus } from '../../mesh/status/mesh-status-types.ts';
 import type { RouterContext } from '../context.ts';
 import { startDeliveryCheck } from '../delivery/index.ts';
+import { createAuthority } from './authority.ts';
 import { findPeerNameChangeWarning } from './change-identity.ts';
 import { createLivenessRoute, createPeerApiRoutes } from './http-routes.ts';
 import { collectNetworkOptions } from './mesh-settings.ts';
@@ -37,8 +38,8 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   context: Context,
   { dataPlane, changeIdentity }: Pick<PeersContext, 'dataPlane' | 'changeIdentity'>,
 ) {
-  const { config, env, store, version, localPeer, hostDeps } = context;
-  const members = context.membershipStore.open(localPeer);
+  const { config, env, store, version, localPeer, hostDeps, membershipStore, kubernetes } = context;
+  const members = membershipStore.open(localPeer);
   const peers = new PeerConnectionService({ ...context, dataPlane, changeIdentity });
   const { mesh, runner } = peers;
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
@@ -85,6 +86,10 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
     peers,
     members,
     authority: members && createAuthority({ ...context, mesh }, members),
+    passwordStorage: {
+      storeInCluster: kubernetes?.storeNewPassword.bind(kubernetes) ?? null,
+      commitRotation: membershipStore.commitRotation.bind(membershipStore),
+    },
     isSynced: () => peers.isSynced(),
     hasWaitedForPeers: () => peers.hasWaitedForPeers(),
     watchHost: (peer: PeerName) => liveness.watch(peer),

@@ -3,8 +3,8 @@ import type { MembershipContext } from '../../features/membership/context.ts';
 import { JoinAdmission } from '../../features/membership/join-admission.ts';
 import { JoinListener } from '../../features/membership/join-listener.ts';
 import { JoinTokenService } from '../../features/membership/join-token-service.ts';
-import { createAuthority } from '../../features/membership/member-directory.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
+import { createAuthority } from '../../router/peers/authority.ts';
 import { type Fake, type FullContext, testContext } from './context.ts';
 
 /** Returns the context of a member. By default, it has no peers and saves nothing. */

@@ -173,11 +173,16 @@ function startFounder(mesh: Mesh, note: Note): void {
   const store = { records: new Map([['00'.repeat(16), fake<TrustRecord>({})]]) };
   new HandOverService(
     fake({
-      ...{ mesh, env: testEnv(), grants: null, isReady: () => true },
-      members: { isAdmin: true, hasAdminCertificate: () => true, store, hostKey: { sign } },
+      ...{ mesh, env: testEnv(), facts: { ownGrants: { value: [] } }, isReady: () => true },
+      members: {
+        isAdmin: true,
+        hasAdminCertificate: () => true,
+        setPolicies: () => {},
+        store,
+        hostKey: { sign },
+      },
       joinTokens: { isSuccessor: () => true },
     }),
-    fake({}),
   );
 }
 

@@ -24,6 +24,7 @@
  */
 
 import { nextBackoffMs, withJitter } from '../../../lib/core/backoff.ts';
+import { announce, dependOn } from '../../../lib/core/facts.ts';
 import {
   type Annotations,
   addPeerToClusterRecord,
@@ -200,6 +201,7 @@ export class AddressRangeReclaimer {
 
   /** The contents of the `weave-net` ConfigMap, as this node last read or wrote them. */
   get record(): ClusterRecord {
+    dependOn(this);
     return this.#record;
   }
 
@@ -244,6 +246,7 @@ export class AddressRangeReclaimer {
    * action. `stored` is null if the ConfigMap does not exist.
    */
   handleRecord(stored: StoredClusterRecord | null, nowMs: number): void {
+    announce(this);
     this.#storedRecord = stored;
     this.#hasReadRecord = true;
     this.#confirmedNode = null;

@@ -40,11 +40,6 @@ export interface RouterServices {
   readonly peerCommands: PeerCommands;
   /** Ends the process with an error. The pod then starts it again. */
   readonly exit: (fault: string) => void;
-  /** The service that rotates the network password, or null if there is no password. */
-  readonly rotator: {
-    /** Publishes a snapshot for a new password. On a worker, the snapshot has no link. */
-    rotateTo(password: string, removedPeers: readonly string[]): void;
-  } | null;
   readonly reporter: {
     /**
      * The router's health checks. `checkReadiness` returns the same result as `/readyz`,

@@ -16,6 +16,7 @@ import {
 } from '../../../lib/core/ip.ts';
 import { formatPeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import type { FeatureContext } from '../../../workloads/context.ts';
+import type { FactsContext } from '../../facts.ts';
 import type { KubernetesClient } from '../client/client.ts';
 import { parseCidrs } from '../client/object-fields.ts';
 import type { WatchedResource } from '../client/resource-watcher.ts';
@@ -82,7 +83,7 @@ export class KubernetesNode {
   }
 
   /** Joins the cluster and sets up the node. Call this whenever a router has started. */
-  start(router: FeatureContext, services: RouterServices): void {
+  start(router: FeatureContext & FactsContext, services: RouterServices): void {
     const { env, scope, members } = router;
     const { podRange, watchdog, secondNetwork } = this.#parts;
     const aborter = new AbortController();
@@ -112,6 +113,7 @@ export class KubernetesNode {
       'watchdog',
       watchdog.watch(() => services.reporter.health.checkLiveness().ok),
     );
+    router.facts.nodeNames.provide(() => context.membership.listNodeNames());
     this.#followCluster(context);
     this.#rollout?.start(context);
     void setup.run(podRange, secondNetwork);
@@ -217,13 +219,6 @@ export class KubernetesNode {
       return this.#run?.founding.explainPause() ?? null;
     const reason = await this.#run?.setup.delayReason();
     return reason ?? 'check the log of the Weave Net pod on this node';
-  }
-
-  /**
-   * Returns the name of the node on which a peer runs, or null if the peer is not a cluster node.
-   */
-  nodeOf(peer: string): string | null {
-    return this.#context.membership.nodeOf(peer);
   }
 
   /** Reports whether an address belongs to a node, or to a pod of another primary network. */

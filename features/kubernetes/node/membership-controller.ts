@@ -18,6 +18,7 @@ import type { PeerRemovalOptions } from '../../../ipam/allocator-types.ts';
 import type { ClusterNodeReport } from '../../../lib/api/status-report.ts';
 import type { Env } from '../../../lib/core/env.ts';
 import { errorCode, errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { announce, dependOn } from '../../../lib/core/facts.ts';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import type { Ip } from '../../../lib/core/ip.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
@@ -267,6 +268,7 @@ export class ClusterMembershipController {
   leave(): void {
     this.#router = null;
     this.#reclaimer = null;
+    announce(this);
     // The next router starts with the peers from the pod's start.
     this.#dialTargetsKey = null;
     clearTimeout(this.#timer);
@@ -274,16 +276,13 @@ export class ClusterMembershipController {
     this.#targetsTimer = undefined;
   }
 
-  /**
-   * Returns the name of the node on which a peer runs, or null if the peer belongs to no existing
-   * node.
-   */
-  nodeOf(peer: string): string | null {
+  /** Returns the names of the existing nodes, by the peer that runs on each. This is a fact. */
+  listNodeNames(): Map<string, string> {
+    dependOn(this);
     // Ignore the UID, because the cached record may predate the machine's new registration.
-    const peers = this.#reclaimer?.record.peers ?? [];
-    const node = peers.find((entry) => entry.peer === peer)?.node;
-    if (node === undefined || this.nodes.stateOf(node) === undefined) return null;
-    return peers.findLast((entry) => entry.node === node)?.peer === peer ? node : null;
+    const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
+    const existing = [...peers].filter(([node]) => this.nodes.stateOf(node) !== undefined);
+    return new Map(existing.map(([node, peer]) => [peer, node]));
   }
 
   /**
@@ -345,6 +344,7 @@ export class ClusterMembershipController {
   }
 
   #nodesChanged(): void {
+    announce(this);
     if (!this.nodes.isComplete) return;
     this.#events.emit('listed');
     this.checkOwnNode();

@@ -67,9 +67,10 @@ export async function updateHostsFile(path: string, local: string, nodes: NodeAd
 export function watchNodeAddresses({ membership, mesh, hostDeps, env }: RunContext): void {
   const { ip, netns } = hostDeps;
   const check = watchCheck(env.health, "check the nodes' addresses", async () => {
+    const nodeNames = membership.listNodeNames();
     const remoteNodes = [...mesh.nextHops.keys()]
       .filter((peer) => isAtAnotherSite(mesh.endpoints, peer))
-      .flatMap((peer) => membership.nodeOf(formatPeerName(peer)) ?? []);
+      .flatMap((peer) => nodeNames.get(formatPeerName(peer)) ?? []);
     const subnets = ip.links(netns.host).flatMap(({ addresses }) => addresses);
     return findAmbiguousAddresses(membership.nodes.states ?? new Map(), remoteNodes, subnets);
   });

@@ -18,9 +18,11 @@ import {
   unwrapGeneratedPassword,
 } from '../../../lib/core/crypto/network-password.ts';
 import { errorText, RequestError } from '../../../lib/core/errors.ts';
+import { parsePeerName } from '../../../lib/core/peer-name.ts';
 import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
 import { SerialQueue } from '../../../lib/core/promises.ts';
+import { prepareUnattendedRotation } from '../../../mesh/members/member-change.ts';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import type { PasswordSecret } from '../options.ts';
 import { SECRET_MISSING, SECRET_OUTDATED } from '../problems.ts';
@@ -208,7 +210,15 @@ export class PasswordSecretSync {
   async rotate(removedPeers: readonly string[]): Promise<void> {
     const password = this.#members.generatePassword();
     await this.storeNewPassword(password, removedPeers, false);
-    this.#context.rotator?.rotateTo(password, removedPeers);
+    this.#rotateTo(password, removedPeers);
+  }
+
+  /** @throws If the new state cannot be saved. Nothing has changed in that case. */
+  #rotateTo(password: string, removedPeers: readonly string[]): void {
+    const { mesh, passwordStorage } = this.#context;
+    const network = { members: this.#members, mesh };
+    const removed = removedPeers.map((peer) => parsePeerName(peer));
+    passwordStorage.commitRotation(prepareUnattendedRotation(network, password, removed));
   }
 
   /**
@@ -370,7 +380,7 @@ export class PasswordSecretSync {
     this.#state = { kind: 'unread' };
     if (canComplete) {
       log.warn('completing an interrupted rotation of the network password');
-      this.#context.rotator?.rotateTo(password, rotation.removedPeers);
+      this.#rotateTo(password, rotation.removedPeers);
     } else
       log.warn(
         'switching to the network password in the Secret, although the matching membership records have not arrived',

@@ -39,18 +39,18 @@ function setUp() {
       ...memberContext(founder, { env: testEnv(), mesh: { registerChannel: registerAt(2) } }),
       isReady: () => true,
       joinTokens: { isSuccessor: (name) => name === nameOf(1) },
-      grants: {
-        grantOwnWorkloads: () => founder.setPolicies([{ type: 'grant', text, isActive: true }]),
-      },
+      facts: { ownGrants: { value: [{ type: 'grant', text, isActive: true }] } },
       membershipStore: {
         erasePassword: async () => assert.ok(world.canErase),
       },
     }),
-    rig.service,
   );
-  const mesh = fake<MemberChangeContext['mesh']>({ registerChannel: registerAt(1) });
+  const mesh = fake<MemberChangeContext['mesh']>({
+    ...rig.context.mesh,
+    registerChannel: registerAt(1),
+  });
   const store = Object.assign(rig.context.store, { commit: async () => {} });
-  const service = new HandOverService({ ...rig.context, mesh, store }, rig.service);
+  const service = new HandOverService({ ...rig.context, mesh, store });
   const request = {
     issuer: computeHostId(nameOf(2), identityOf(2).publicKey).toHex(),
     caKey: founder.caKey,
@@ -118,7 +118,7 @@ test('a hand-over never demotes a third admin', async () => {
 const OBSTACLES: Readonly<Record<string, (rig: MemberRig) => unknown>> = {
   'host2 is an admin too': (rig) => rig.addAdmin(2),
   'host2 runs Weave Net 2': (rig) => rig.online.set(nameOf(2), 'host2'),
-  Kubernetes: (rig) => rig.nodes.add('node'),
+  Kubernetes: (rig) => Object.assign(rig.context.config, { kubernetes: {} }),
   'not in a file': (rig) => {
     rig.passwordFile = null;
   },

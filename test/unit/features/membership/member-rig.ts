@@ -80,7 +80,6 @@ export class MemberRig {
   /** The hosts that own addresses. Each owns 256. */
   readonly owners = new Set<PeerName>();
   ringEntries: { readonly version: number }[] = [];
-  readonly nodes = new Set<string>();
   /** Returns the join tokens that host 1 has issued. */
   listTokens = (): readonly ListedJoinToken[] => [];
   /** Whether IPAM releases the addresses of revoked hosts. */
@@ -186,6 +185,7 @@ export class MemberRig {
         },
         membershipConfirmations: () =>
           [...this.online.keys()].filter((name) => !this.silent.has(name)),
+        findPeer: (name) => online().find((peer) => peer.name === name),
         canReach: (name) => this.online.has(name),
         isExpectedAbsent: (name) => this.stopping.has(name),
         hasLeftPermanently: (name) => this.departed.has(name),
@@ -202,6 +202,9 @@ export class MemberRig {
         handleMembershipChanged: () => {
           if (!this.diskError) save(this.members.state());
         },
+      },
+      passwordStorage: {
+        storeInCluster: null,
         commitRotation: (rotation) => {
           save(rotation.state);
           rotation.apply();
@@ -210,13 +213,7 @@ export class MemberRig {
     });
     return {
       ...context,
-      grants: null,
-      rules: { describeRemoval: () => [] },
       joinTokens: fake<JoinTokenService>({ listTokens: () => this.listTokens() }),
-      get kubernetes() {
-        const nodeOf = (peer: string) => (rig.nodes.has(peer) ? 'node-a' : null);
-        return rig.nodes.size === 0 ? null : { nodeOf, storeNewPassword: async () => 'the Secret' };
-      },
     };
   }
 }

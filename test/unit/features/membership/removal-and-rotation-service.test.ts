@@ -8,6 +8,7 @@ import type {
   MembersChangePreview,
   MembersChangeResult,
 } from '../../../../lib/api/membership-endpoints.ts';
+import { prepareUnattendedRotation } from '../../../../mesh/members/member-change.ts';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 const WORKER = { isAdmin: false, tokenId: null };
@@ -222,7 +223,7 @@ test('a worker refuses changes and names the admins, unless it is forced to crea
 test('refuses to remove this host, a Kubernetes node or a malformed peer name', async () => {
   const rig = new MemberRig();
   rig.addAdmin(2);
-  rig.nodes.add(peerOf(2));
+  rig.context.facts.nodeNames.provide(() => new Map([[peerOf(2), 'node-a']]));
   await assert.rejects(rig.service.changeMembers({ remove: [peerOf(1)] }), /cannot remove itself/);
   await assert.rejects(
     rig.service.changeMembers({ remove: [peerOf(2)] }),
@@ -231,8 +232,25 @@ test('refuses to remove this host, a Kubernetes node or a malformed peer name', 
   await assert.rejects(rig.service.changeMembers({ remove: ['host2'] }), {
     code: 'member-invalid',
   });
-  rig.service.rotateTo(rig.members.generatePassword(), [peerOf(2)]);
+  prepareUnattendedRotation(rig.context, rig.members.generatePassword(), [nameOf(2)]).apply();
   assert.deepEqual(rig.acceptedHosts(), [1]);
+});
+
+test('a preview has each warning of the access rules that applies to the removed hosts', async () => {
+  const rig = new MemberRig();
+  for (const host of [2, 3, 4]) rig.addWorker(host);
+  rig.context.facts.removalWarnings.provide(() => [
+    { text: 'any', ifRemoved: [] },
+    { text: 'either', ifRemoved: [[nameOf(2), nameOf(3)]] },
+    { text: 'either', ifRemoved: [[nameOf(2)]] },
+    { text: 'both', ifRemoved: [[nameOf(2)], [nameOf(3)]] },
+    { text: 'unless', ifRemoved: [], unlessRemoved: nameOf(3) },
+  ]);
+  const warn = async (...hosts: number[]) =>
+    (await rig.service.changeMembers({ remove: hosts.map(peerOf), dryRun: true })).aftermath;
+  assert.deepEqual(await warn(), []);
+  assert.deepEqual(await warn(2), ['any', 'either', 'unless']);
+  assert.deepEqual(await warn(2, 3), ['any', 'either', 'both']);
 });
 
 test('a confirmation from the removed host does not count', async () => {

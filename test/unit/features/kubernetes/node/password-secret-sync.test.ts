@@ -15,7 +15,7 @@ import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
 import { generateNetworkPassword } from '../../../../../lib/core/crypto/network-password.ts';
 import { HealthTracker } from '../../../../../lib/core/health-tracker.ts';
 import { silentLogger } from '../../../../../lib/core/log.ts';
-import { formatPeerName, type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.ts';
+import { type PeerName, parsePeerName } from '../../../../../lib/core/peer-name.ts';
 import type { NetworkMembership } from '../../../../../mesh/members/network-membership.ts';
 import { SeededRandom } from '../../../../sim/world/seeded-random.ts';
 import { fake } from '../../../../support/context.ts';
@@ -82,13 +82,8 @@ class TestCluster {
           ],
         }),
       },
-      rotator: {
-        rotateTo: (next, removed) => {
-          const keepsMember = (member: { name: PeerName }) =>
-            !removed.includes(formatPeerName(member.name));
-          members.prepareRotation({ password: next, keepsMember }).apply();
-        },
-      },
+      mesh: { findPeer: () => undefined, hasLeftPermanently: () => false },
+      passwordStorage: { commitRotation: (rotation) => rotation.apply() },
       processEnv: reliesOnSecret ? {} : { WEAVE_PASSWORD: password },
       api: this.#createSecretClient(),
       passwordCache: {
