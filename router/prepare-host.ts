@@ -5,6 +5,7 @@ import { listPodNamesBySandboxId } from '../features/kubernetes/index.ts';
 import type { HostContext } from '../host/context.ts';
 import { addHostNetwork, readBridgeMac } from '../host/index.ts';
 import { removeStateFiles } from '../lib/api/io/state-files.ts';
+import { OwnedFact } from '../lib/core/facts.ts';
 import { isUnprivilegedRelay } from '../lib/core/io/router-requirements.ts';
 import { formatMac, type Mac } from '../lib/core/mac.ts';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
@@ -65,11 +66,14 @@ export async function lockAndLoadState(
   recordDeletedState(dbPrefix, env.log);
   store.load();
   const checkDatabase = () => checkLegacyDatabase(dbPrefix, store, !takeOver.isPending);
-  let legacyProblem = await checkDatabase();
-  env.scheduler.every(RETRY_MS, 'the Weave Net 2 database', async () => {
-    if (legacyProblem?.severity === 'unknown') legacyProblem = await checkDatabase();
+  const legacyProblem = new OwnedFact(await checkDatabase());
+  const isUnchecked = (): boolean => legacyProblem.value?.severity === 'unknown';
+  env.scheduler.everyWhile(isUnchecked, RETRY_MS, 'the Weave Net 2 database', async () => {
+    legacyProblem.value = await checkDatabase();
   });
-  env.health.watch(() => (legacyProblem && findLegacyDatabase(dbPrefix) ? legacyProblem : null));
+  env.health.watch(() =>
+    legacyProblem.value && findLegacyDatabase(dbPrefix) ? legacyProblem.value : null,
+  );
   env.health.watch(() => findDamagedStateFiles(dbPrefix));
   if (!takeOver.isPending) await adoptJoinedPeerName(dbPrefix, store);
   assertNoPeerNameConflict(name, store.state.nameConflict, formatResetCommand(dbPrefix));

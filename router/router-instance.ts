@@ -126,7 +126,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const listLans = () => facts.approvedLans.value;
   const published = loadPublications(context);
   const listPublications = () => published?.listWithAddresses() ?? [];
-  const { rules, grants, portRules } = startAccess(
+  const { rules, portRules } = startAccess(
     {
       ...{ ...context, sleeve, lans, listLans, docker, listPublications },
       listPlacedNames: () => (context.members ? listPlacedNames(context.members) : []),

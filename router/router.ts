@@ -2,9 +2,11 @@
  * Manages the router's lifecycle: start, stop, and restart with a new peer name or host
  * key. The components are assembled in router-instance.ts.
  */
+
 import { EventEmitter } from 'node:events';
 import { type ConfiguredPassword, MembershipStore } from '../features/membership/index.ts';
 import type { HostContext } from '../host/context.ts';
+import { EventQueue } from '../lib/api/event-queue.ts';
 import type { RunningSettings } from '../lib/api/settings-endpoint.ts';
 import type { Env } from '../lib/core/env.ts';
 import { errorText, WeaveError } from '../lib/core/errors.ts';
@@ -46,7 +48,7 @@ export class Router extends EventEmitter<RouterEvents> {
   readonly #process: RouterProcess;
   readonly #startInstance: typeof startInstance;
   /** The context from which the next instance starts. `scope` and `linger` are the last one's. */
-  #context: Omit<RouterContext, 'register' | 'isReady'>;
+  #context: Omit<RouterContext, 'register' | 'events' | 'isReady'>;
   /** The running instance, or null while the router is starting or has handed over. */
   #instance: RouterInstance | null = null;
   /** The instance that was running when the take-over began, or null if none has begun. */
@@ -203,6 +205,7 @@ export class Router extends EventEmitter<RouterEvents> {
       env: { ...env, health: env.health.createChild() },
       features,
       register: (feature) => features.push(feature),
+      events: new EventQueue(),
       isReady: () => lifecycle.phase === 'ready',
     };
     return this.#startInstance(context, lifecycle);

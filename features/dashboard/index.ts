@@ -6,7 +6,6 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { NetworkEvent, NetworkHistory } from '../../lib/api/network-overview.ts';
 import { formatEvent } from '../../lib/api/overview-format.ts';
-import type { RouterFeature } from '../../lib/api/router-feature.ts';
 import { formatPeerName } from '../../lib/core/peer-name.ts';
 import { LinkHistory } from '../../lib/health/link-history.ts';
 import { NetworkEventLog } from '../../lib/health/network-event-log.ts';
@@ -19,11 +18,7 @@ import { SurveyService } from './survey-service.ts';
 
 export { RttExchange, SurveyService };
 
-const EVENT_INTERVAL_MS = 1_000;
-
-type DashboardContext = FeatureContext<unknown, DashboardState> & {
-  readonly features: readonly RouterFeature[];
-};
+type DashboardContext = FeatureContext<unknown, DashboardState>;
 
 interface Sources {
   readonly reporter: DashboardReporter & SampledReporter;
@@ -43,7 +38,7 @@ export class Dashboard {
     const { store, mesh, env, attachments } = context;
     this.#context = context;
     this.#sources = sources;
-    this.#sampler = new NetworkSampler(sources.reporter, countChanges(context));
+    this.#sampler = new NetworkSampler(sources.reporter, () => countChanges(context));
     this.#events = new NetworkEventLog(store.state.eventLog, env.clock.nowMs());
     const routes = createDashboardRoutes(sources.reporter, attachments, this, sources.survey);
     context.register({ routes });
@@ -65,8 +60,8 @@ export class Dashboard {
     const { rttExchange, survey, reporter } = this.#sources;
     survey.reporter = reporter;
     const { scheduler, clock } = this.#context.env;
-    scheduler.every(EVENT_INTERVAL_MS, 'feature events', () => {
-      const events = this.#context.features.flatMap((feature) => feature.takeEvents?.() ?? []);
+    scheduler.follow('the event log', () => {
+      const events = this.#context.events.take();
       if (events.length === 0) return;
       this.#events.append(events);
       this.#logAndSave(events);
@@ -91,12 +86,9 @@ export class Dashboard {
   }
 }
 
-/** Returns a function whose result changes with the topology, or with a record or name. */
-function countChanges({ mesh, names, authority }: DashboardContext): () => number {
-  let memberChanges = 0;
-  authority?.members.subscribe(() => {
-    memberChanges += 1;
-  });
-  return () =>
-    memberChanges + mesh.topology.revision + mesh.records.revision + (names?.table.revision ?? 0);
-}
+/** Returns a number that changes with the topology, or with a record or name. */
+const countChanges = ({ mesh, names, members }: DashboardContext): number =>
+  (members?.store.totalBytes ?? 0) +
+  mesh.topology.revision +
+  mesh.records.revision +
+  (names?.table.revision ?? 0);

@@ -16,7 +16,11 @@ export async function startGateway(context: GatewayContext) {
   const exitNode = new ExitNodeService({ ...context, scope }, lans.installedRoutes);
   // Internet traffic must be blocked or diverted before the mesh starts. A failure is retried.
   await exitNode.plan.commit().catch(() => {});
-  const events = new OfferEventTracker(context);
+  const offers = new OfferEventTracker(context);
+  context.env.scheduler.follow('the route events', () => {
+    if (context.hasWaitedForPeers())
+      context.events.add(offers.takeEvents(context.facts.offeredLans.value));
+  });
   context.register({
     report: () => {
       const routes = lans.directory.list();
@@ -28,7 +32,6 @@ export async function startGateway(context: GatewayContext) {
         ...(exitNodes !== null && { exitNodes }),
       };
     },
-    takeEvents: () => (context.hasWaitedForPeers() ? events.poll(lans.directory.listOffers()) : []),
   });
   return { lans, exitNode, scope };
 }

@@ -3,6 +3,7 @@
  * This is the runner of `ExpiryTracker`. It does nothing on a worker.
  */
 
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { joinLabels } from '../../lib/core/untrusted-text.ts';
@@ -24,6 +25,8 @@ export class ExpiryService {
   readonly #tracker = new ExpiryTracker();
   /** The ephemeral hosts, if all of them were missing at the latest poll. */
   #lostFleet: readonly Member[] = [];
+  /** Whether the latest poll saw any ephemeral host. One more poll then forgets the last one. */
+  readonly #isTracking = new OwnedFact(false);
 
   constructor(context: MemberContext, isLinkUp: () => boolean) {
     this.#isLinkUp = isLinkUp;
@@ -31,16 +34,23 @@ export class ExpiryService {
     context.env.health.watch(() => this.#explainLostFleet());
   }
 
-  /** Call this about once a second. */
+  get isNeeded(): boolean {
+    const { members } = this.#context;
+    if (this.#isTracking.value) return true;
+    return members.isAdmin && members.list().some((key) => key.removeAfterSeconds !== null);
+  }
+
+  /** Call this about once a second while `isNeeded`. */
   poll(): void {
     const { env, members, mesh, ipam } = this.#context;
-    this.#lostFleet = [];
-    if (!members.isAdmin || members.status !== 'member') return;
-    members.removeReturnedHosts();
-    const observed = this.#observeMembers();
+    const mayExpire = members.isAdmin && members.status === 'member';
+    if (mayExpire) members.removeReturnedHosts();
+    const observed = mayExpire ? this.#observeMembers() : [];
+    this.#isTracking.value = observed.length > 0;
     const isOffline = observed.length > 0 && isAlone(this.#context) && !this.#isLinkUp();
     const decision = this.#tracker.handleView({ members: observed, isOffline }, env.clock.nowMs());
-    if (decision.missing.length === observed.length) this.#lostFleet = observed;
+    this.#lostFleet = decision.missing.length === observed.length ? observed : [];
+    if (!mayExpire) return;
     mesh.callRoll(decision.suspected.map(({ name }) => name));
     const expired = members.expire(decision.expired);
     for (const { name, presence } of expired) {

@@ -9,7 +9,7 @@
 
 /** The least time that a host gets to connect after it has joined, or after a gap in the views. */
 export const CONNECT_GRACE_MS = 60_000;
-/** A longer gap between two views means that this process was suspended. */
+/** A longer gap after a view with members means that this process was suspended. */
 const MAX_VIEW_GAP_MS = 10_000;
 
 /** An ephemeral member, as this admin sees it now. */
@@ -59,8 +59,9 @@ export class ExpiryTracker {
     { members, isOffline }: MembersView<Member>,
     nowMs: number,
   ): ExpiryDecision<Member> {
-    const known = nowMs - this.#lastViewMs > MAX_VIEW_GAP_MS ? null : this.#timers;
-    if (known === null) this.#resumedAtMs = nowMs;
+    const wasSuspended = this.#timers.size > 0 && nowMs - this.#lastViewMs > MAX_VIEW_GAP_MS;
+    const known = wasSuspended ? null : this.#timers;
+    if (wasSuspended) this.#resumedAtMs = nowMs;
     this.#lastViewMs = nowMs;
     this.#timers = new Map();
     const decision: ExpiryDecision<Member> = { expired: [], suspected: [], missing: [] };

@@ -12,6 +12,7 @@ import {
 } from '../../lib/core/domain-name.ts';
 import { RequestError } from '../../lib/core/errors.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
+import { isConfirmedName } from '../../mesh/members/certified-host-names.ts';
 import type { MemberContext } from './context.ts';
 import { readMemberDirectory } from './member-directory.ts';
 
@@ -49,7 +50,11 @@ export function confirmOwnNameWhenSynced(context: MemberContext): void {
     env.log.info(text, { certified, nickname: config.nickname });
   }
   let pollsWithPeers = 0;
-  env.scheduler.every(POLL_INTERVAL_MS, 'name of this host', () => {
+  const isProvisional = (): boolean => {
+    const own = members.store.acceptedKeyOf(members.name);
+    return members.isAdmin && own !== null && !isConfirmedName(own.hostName);
+  };
+  env.scheduler.everyWhile(isProvisional, POLL_INTERVAL_MS, 'name of this host', () => {
     // A host that has peers waits for them, so that it cannot take a name that it has not seen.
     const hasPeers = mesh.topology.peers.size > 1;
     const isFounder = !hasPeers && peers.targetCount() + store.state.neighbours.length === 0;

@@ -1,6 +1,7 @@
 /** Starts the services that admit, track, name and remove the members of the network. */
 
 import type { NetworkWideOptions } from '../../lib/api/join/join-endpoints.ts';
+import { afterDelay } from '../../lib/core/io/deadlines.ts';
 import { hasMembers, type MembershipContext } from './context.ts';
 import { ExpiryService, findLinkFault } from './expiry-service.ts';
 import { HandOverService } from './hand-over-service.ts';
@@ -24,8 +25,11 @@ export { findForkWarning, findNetworkRejectionReason } from './membership-monito
 export { type ConfiguredPassword, MembershipStore } from './membership-store.ts';
 export { PASSWORD_OUTDATED } from './problems.ts';
 
-const MEMBER_POLL_INTERVAL_MS = 1_000;
-const MEMBER_CHECK_INTERVAL_MS = 30_000;
+const POLL_INTERVAL_MS = 1_000;
+/** The changes of this time are compared together, and may be summarised in one event. */
+const EVENT_DELAY_MS = 1_000;
+const NICKNAME_DELAY_MS = 30_000;
+const PASSWORD_FILE_RETRY_MS = 30_000;
 
 /**
  * Starts admitting hosts and tracking the members. Call this before the mesh starts.
@@ -51,21 +55,30 @@ export function startMembership(
   const isLinkUp = () => isUnderlayLinkUp([config.bridge, ...config.dockerBridges]);
   env.health.watch(() => findLinkFault(context, isLinkUp));
   const expiry = new ExpiryService(context, isLinkUp);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'ephemeral hosts', () => expiry.poll(), true);
+  const { scheduler, clock } = env;
+  scheduler.everyWhile(
+    () => expiry.isNeeded,
+    POLL_INTERVAL_MS,
+    'ephemeral hosts',
+    () => expiry.poll(),
+  );
   confirmOwnNameWhenSynced(context);
-  env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'membership changes', () => monitor.poll());
-  env.scheduler.every(MEMBER_CHECK_INTERVAL_MS, 'network members', () => {
-    membershipStore.updatePasswordFile();
-    // This saves the nicknames of the hosts that are online.
-    readMemberDirectory(context);
-  });
+  const addEvents = () => context.events.add(monitor.takeEvents());
+  scheduler.follow('the membership events', afterDelay(clock, EVENT_DELAY_MS, addEvents));
+  const saveNicknames = () => readMemberDirectory(context);
+  scheduler.follow('the saved nicknames', afterDelay(clock, NICKNAME_DELAY_MS, saveNicknames));
+  scheduler.everyWhile(
+    () => membershipStore.hasFailedWrite,
+    PASSWORD_FILE_RETRY_MS,
+    'the password file',
+    () => membershipStore.updatePasswordFile(),
+  );
   context.register({
-    takeEvents: () => monitor.takeEvents(),
     routes: createMemberApiRoutes(service, (request) => {
       context.authority.assertAdmin();
       const reply = renameHost(context, request);
       context.names?.updateHostName();
-      readMemberDirectory(context);
+      saveNicknames();
       return reply;
     }),
     report: () => ({ members: buildMembersReport(context) }),
@@ -75,8 +88,11 @@ export function startMembership(
 /** Lets this router join the network with a token while it is running. */
 export function startRejoining(context: MembershipContext, router: RejoiningRouter): void {
   const service = new RejoinService(context, router);
-  context.env.scheduler.every(MEMBER_POLL_INTERVAL_MS, 'certificate of this host', () =>
-    service.poll(),
+  context.env.scheduler.everyWhile(
+    () => service.lacksCertificate,
+    POLL_INTERVAL_MS,
+    'certificate of this host',
+    () => service.poll(),
   );
   context.register({ routes: [createJoinRoute(service)] });
 }

@@ -1,3 +1,5 @@
+/** Decides whether a host that has proved a token may join, and certifies its key if so. */
+
 import {
   computeNetworkTag,
   type JoiningHost,

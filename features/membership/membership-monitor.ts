@@ -1,6 +1,6 @@
 /**
- * Generates health warnings and events when members, access rules or route approvals change. If the
- * trust store has changed, the monitor compares its contents with those at the previous poll.
+ * Generates health warnings and events when members, access rules or route approvals change. The
+ * monitor compares the contents of the trust store with those at the previous comparison.
  *
  * The first comparison is against the state that was loaded from disk. Events are therefore not
  * repeated after a restart, and changes made while this host was offline are reported when it
@@ -9,6 +9,8 @@
 
 import { createHostLabeler } from '../../lib/api/host-labels.ts';
 import type { NetworkEvent } from '../../lib/api/network-overview.ts';
+import { untracked } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { MAX_PEERS } from '../../lib/core/limits.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { parseTargetHost } from '../../lib/core/peer-target-address.ts';
@@ -34,8 +36,8 @@ import {
 } from './problems.ts';
 
 /**
- * Maximum number of membership changes of one kind to report as individual events. If a poll finds
- * more changes than this, they are reported in a single summary event.
+ * Maximum number of membership changes of one kind to report as individual events. If a comparison
+ * finds more changes than this, they are reported in a single summary event.
  */
 const MAX_EVENTS_PER_KIND = 10;
 /**
@@ -43,10 +45,6 @@ const MAX_EVENTS_PER_KIND = 10;
  * this time, so that a long synchronisation does not flood the event log.
  */
 const SUMMARY_PAUSE_MS = 10_000;
-/**
- * Maximum number of events to queue between calls to `takeEvents`. The oldest are dropped first.
- */
-const MAX_QUEUED_EVENTS = 200;
 /** Maximum number of hosts named in one warning or event. */
 const MAX_NAMED = 3;
 /** The number of members above which the router warns that MAX_PEERS is near. */
@@ -59,6 +57,7 @@ const POLICY_VERBS = {
   publication: { active: 'added', inactive: 'removed' },
   placement: { active: 'added', inactive: 'withdrew' },
 } as const;
+const POLICY_TYPES = Object.keys(POLICY_VERBS);
 
 interface TrustState {
   readonly caKey: string;
@@ -79,18 +78,13 @@ export class MembershipMonitor {
   readonly #context: MemberContext;
   /** The contents of the trust store when events were last generated. */
   #lastReportedState: TrustState;
-  #events: NetworkEvent[] = [];
-  #hasUnreportedChanges = false;
   #pausedUntilMs = 0;
 
   constructor(context: MemberContext) {
     const { members } = context;
     this.#context = context;
-    this.#lastReportedState = readTrustState(members, members.list());
+    this.#lastReportedState = readTrustState(members);
     this.#saveAdminCaKey();
-    members.subscribe(() => {
-      this.#hasUnreportedChanges = true;
-    });
     context.env.health.watch(() => {
       const { memberNicknames, nameConflict } = context.store.state;
       const label = createHostLabeler(new Map(Object.entries(memberNicknames)));
@@ -100,17 +94,12 @@ export class MembershipMonitor {
     });
   }
 
-  /** Generates events for new membership changes. Call this about once a second. */
-  poll(): void {
-    if (!this.#hasUnreportedChanges) return;
+  /** Returns the events since the last call, oldest first. Everything that it reads is a fact. */
+  takeEvents(): NetworkEvent[] {
     this.#saveAdminCaKey();
-    if (this.#context.env.clock.nowMs() >= this.#pausedUntilMs)
-      this.#createEvents(readMemberDirectory(this.#context));
-  }
-
-  /** Returns the events since the last call, oldest first. */
-  takeEvents(): readonly NetworkEvent[] {
-    return this.#events.splice(0);
+    if (!hasPassed(this.#context.env.clock, this.#pausedUntilMs)) return [];
+    // The directory only names the hosts, so a change of the topology needs no comparison.
+    return this.#createEvents(untracked(() => readMemberDirectory(this.#context)));
   }
 
   #saveAdminCaKey(): void {
@@ -119,17 +108,17 @@ export class MembershipMonitor {
     if (isAdmin && store.state.adminCaKey !== caKey) store.update({ adminCaKey: caKey });
   }
 
-  #createEvents(directory: MemberDirectory): void {
+  #createEvents(directory: MemberDirectory): NetworkEvent[] {
     const { members, env } = this.#context;
     const before = this.#lastReportedState;
     const wallMs = env.clock.wallMs();
-    const now = readTrustState(members, directory.certifiedKeys);
+    const now = readTrustState(members);
     this.#lastReportedState = now;
-    this.#hasUnreportedChanges = false;
 
+    const events: NetworkEvent[] = [];
     const add = (subject: PeerName, text: string): void => {
       const host = directory.displayNameOf(subject);
-      this.#events.push({ atSeconds: Math.floor(wallMs / 1000), level: 'ok', host, text });
+      events.push({ atSeconds: Math.floor(wallMs / 1000), level: 'ok', host, text });
     };
     const rotatedBy = members.rotatedBy ?? members.name;
     if (now.caKey !== before.caKey) add(rotatedBy, 'changed the network password');
@@ -140,15 +129,14 @@ export class MembershipMonitor {
       rotatedBy,
       displayNameOf: directory.displayNameOf,
     };
+    const policies = findPolicyChanges(comparison);
     const kinds = [
       ['removals', findRemovals(comparison)],
       ['admissions', findAdmissions(comparison)],
       ['renamed hosts', findRenames(comparison)],
-      ['rule changes', findPolicyChanges('rule', comparison)],
-      ['route changes', findPolicyChanges('route', comparison)],
-      ['grant changes', findPolicyChanges('grant', comparison)],
-      ['publication changes', findPolicyChanges('publication', comparison)],
-      ['placement changes', findPolicyChanges('placement', comparison)],
+      ...POLICY_TYPES.map(
+        (type) => [`${type} changes`, policies.filter((change) => change.type === type)] as const,
+      ),
     ] as const;
     for (const [kind, changes] of kinds) {
       if (changes.length <= MAX_EVENTS_PER_KIND) {
@@ -160,7 +148,7 @@ export class MembershipMonitor {
       add(members.name, `learned of ${changes.length} ${kind} by ${by}`);
       this.#pausedUntilMs = env.clock.nowMs() + SUMMARY_PAUSE_MS;
     }
-    this.#events = this.#events.slice(-MAX_QUEUED_EVENTS);
+    return events;
   }
 }
 
@@ -170,10 +158,10 @@ export class MembershipMonitor {
  */
 const identify = ({ name, keyId }: MemberSummary): string => `${name} ${keyId}`;
 
-function readTrustState(members: NetworkMembership, keys: readonly MemberSummary[]): TrustState {
+function readTrustState(members: NetworkMembership): TrustState {
   return {
     caKey: members.caKey,
-    keys: new Map(keys.map((key) => [identify(key), key])),
+    keys: new Map(members.list().map((key) => [identify(key), key])),
     revocations: new Map(members.store.revocations),
     policies: new Map(members.store.policies),
   };
@@ -268,31 +256,31 @@ function findRemovals({
   return [...revoked, ...unlisted];
 }
 
-function findPolicyChanges(
-  type: PolicyEntry['type'],
-  comparison: TrustStateComparison,
-): MembershipChangeEvent[] {
-  const { before, after, rotatedBy, displayNameOf } = comparison;
-  const describe = (entry: PolicyEntry): string =>
-    `${type} ${formatPolicyText(entry, displayNameOf)}`;
+function findPolicyChanges({
+  before,
+  after,
+  rotatedBy,
+  displayNameOf,
+}: TrustStateComparison): (MembershipChangeEvent & Pick<PolicyEntry, 'type'>)[] {
+  const describe = (entry: PolicyEntry, verb: string, author: PeerName, suffix = '') => {
+    const text = `${verb} ${entry.type} ${formatPolicyText(entry, displayNameOf)}${suffix}`;
+    return { type: entry.type, subject: author, text, author };
+  };
   const changed = [...after.policies].flatMap(([key, entry]) => {
     const known = before.policies.get(key);
     // A password rotation resets all versions to zero, which does not count as a change. Any other
-    // new version is reported, even if the entry was changed and then reverted between two polls.
+    // new version is reported, even if the entry was changed and then reverted in the meantime.
     const isChanged =
       entry.isActive !== (known?.isActive ?? false) ||
       (entry.version !== 0 && entry.version !== known?.version);
-    if (entry.type !== type || !isChanged) return [];
-    const verb = POLICY_VERBS[type][entry.isActive ? 'active' : 'inactive'];
-    return { subject: entry.author, text: `${verb} ${describe(entry)}`, author: entry.author };
+    const verb = POLICY_VERBS[entry.type][entry.isActive ? 'active' : 'inactive'];
+    return isChanged ? describe(entry, verb, entry.author) : [];
   });
-  const dropped = [...before.policies].flatMap(([key, entry]) => {
-    if (entry.type !== type || !entry.isActive || after.policies.has(key)) return [];
-    // The grants of a join token disappear with the records of its last expired host.
-    if (before.caKey === after.caKey) return [];
-    const text = `dropped ${describe(entry)} by changing the password`;
-    return { subject: rotatedBy, text, author: rotatedBy };
-  });
+  // The grants of a join token disappear with the records of its last expired host.
+  if (before.caKey === after.caKey) return changed;
+  const dropped = [...before.policies]
+    .filter(([key, entry]) => entry.isActive && !after.policies.has(key))
+    .map(([, entry]) => describe(entry, 'dropped', rotatedBy, ' by changing the password'));
   return [...changed, ...dropped];
 }
 

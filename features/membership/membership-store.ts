@@ -33,6 +33,7 @@ import {
 } from '../../lib/core/crypto/network-password.ts';
 import type { Env } from '../../lib/core/env.ts';
 import { DecodeError, errorText, RequestError, WeaveError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
 import { DurableFile } from '../../lib/core/io/durable-file.ts';
 import { replaceFileSync, syncDirectory } from '../../lib/core/io/replace-file.ts';
@@ -109,8 +110,8 @@ export class MembershipStore {
   readonly #saver: DebouncedSaver;
   #password: NetworkPassword | null;
   #passwordFile: string | null;
-  /** Why the password file could not be written. It is only shown while the file is outdated. */
-  #writeError = '';
+  /** Why the password file could not be written, or null if the latest attempt has not failed. */
+  readonly #writeError = new OwnedFact<string | null>(null);
   #synchronousSaves = 0;
   /** The join that `members` includes, until it has been saved and its file has been deleted. */
   #unsavedJoin: PendingJoin | null = null;
@@ -236,8 +237,14 @@ export class MembershipStore {
     this.updatePasswordFile();
   }
 
-  /** Writes an admin's password file if it is outdated. Call this periodically, to retry. */
+  /** Whether `updatePasswordFile` must be retried. This is a fact. */
+  get hasFailedWrite(): boolean {
+    return this.#writeError.value !== null;
+  }
+
+  /** Writes an admin's password file if it is outdated. */
   updatePasswordFile(): void {
+    this.#writeError.value = null;
     const password = this.members?.password() ?? null;
     if (password !== null && !this.#isConfiguredPasswordCurrent) this.#writePasswordFile(password);
   }
@@ -471,7 +478,7 @@ export class MembershipStore {
       this.#password = password === '' ? null : parseNetworkPassword(encodeUtf8(password));
       this.#env.log.info('updated the password file', { file });
     } catch (error) {
-      this.#writeError = errorText(error);
+      this.#writeError.value = errorText(error);
     }
   }
 
@@ -480,7 +487,7 @@ export class MembershipStore {
     const { isAdmin, name, rotatedBy } = this.members;
     const file = this.#passwordFile;
     if (isAdmin && file !== null) {
-      const text = `${file} does not contain the current network password and cannot be updated (${this.#writeError})`;
+      const text = `${file} does not contain the current network password and cannot be updated (${this.#writeError.value ?? ''})`;
       return PASSWORD_OUTDATED.create('membership', text, 'make the file writable');
     }
     if (this.#password === null || this.#options.isKubernetesNode === true) return null;

@@ -146,15 +146,20 @@ export class RejoinService {
     return { peer, isAdmin, newName: join.isRenamed ? join.name : null };
   }
 
+  /** Whether this host has expired, or has no certificate because it is a clone. */
+  get lacksCertificate(): boolean {
+    const { members } = this.#context;
+    return members?.isAdmin === false && ['expired', 'uncertified'].includes(members.status);
+  }
+
   /**
-   * Redeems the stored join token if this host has expired, or has no certificate because it is a
-   * clone. A host that was removed never does. Call this periodically.
+   * Redeems the stored join token. A host that was removed never does. Call this periodically while
+   * `lacksCertificate`.
    */
   poll(): void {
-    const { env, membershipStore } = this.#context;
-    const { members, reusableToken } = membershipStore;
-    if (members === null || reusableToken === null || members.isAdmin) return;
-    if (members.status !== 'expired' && members.status !== 'uncertified') return;
+    const { env, members, membershipStore } = this.#context;
+    const { reusableToken } = membershipStore;
+    if (members === null || reusableToken === null || !this.lacksCertificate) return;
     if (this.#isJoining || env.clock.nowMs() < this.#nextAttemptMs) return;
     this.#nextAttemptMs = Infinity;
     this.#attempt = this.#redeemStoredToken(reusableToken, members);

@@ -6,6 +6,7 @@ import type { Env } from '../core/env.ts';
 import type { Cidr } from '../core/ip.ts';
 import type { Scope } from '../core/scope.ts';
 import type { StoredState } from '../core/stored-state.ts';
+import type { EventQueue } from './event-queue.ts';
 import type { RouterFeature } from './router-feature.ts';
 
 /** The options that several directories read. router/options/router-config.ts describes them. */
@@ -35,8 +36,9 @@ export interface BaseContext<Config = unknown, State = unknown> {
   readonly processEnv: Readonly<NodeJS.ProcessEnv>;
   /** Stops what has been added to it when the router stops, even after a failed start. */
   readonly scope: Scope;
-  /** Adds a feature's routes, status, metrics and events to those that the router serves. */
+  /** Adds a feature's routes, status and metrics to those that the router serves. */
   readonly register: (feature: RouterFeature) => void;
+  readonly events: EventQueue;
   /** Returns false while the router is starting or being reset. */
   readonly isReady: () => boolean;
 }

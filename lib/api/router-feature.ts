@@ -7,7 +7,6 @@
 
 import type { Route } from '../core/http/io/route-helpers.ts';
 import type { ReportMetrics } from '../core/metrics.ts';
-import type { NetworkEvent } from './network-overview.ts';
 import type { RouterStatusReport } from './status-report.ts';
 
 export interface RouterFeature {
@@ -20,11 +19,6 @@ export interface RouterFeature {
    * first scrape. Each scrape builds one status report for all of them.
    */
   registerMetrics?(metrics: ReportMetrics<RouterStatusReport>): void;
-  /**
-   * Returns the feature's new entries for `weave events`, oldest first. It is polled every second.
-   * Add every new source of events to test/unit/lib/health/event-sources.test.ts.
-   */
-  takeEvents?(): readonly NetworkEvent[];
 }
 
 /**

@@ -3,7 +3,7 @@
  * leave, fail, recover, restart or change their name or address, when workloads stop or fail, and
  * when this host has a problem. States come from the same code as in the dashboard, so the two
  * always agree. Changes of members, rules and routes come from the features that manage them (see
- * `RouterFeature.takeEvents`).
+ * lib/api/event-queue.ts).
  *
  * The log is short and may be read days later, so a flapping host must not fill it. A state change
  * is logged only after two consecutive polls have seen it.

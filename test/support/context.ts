@@ -1,6 +1,7 @@
 /** Builds the router's context, and other partial fakes, so that the compiler checks them. */
 
 import { type FactsContext, FeatureFacts } from '../../features/facts.ts';
+import { EventQueue } from '../../lib/api/event-queue.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { Scope } from '../../lib/core/scope.ts';
 import type { RouterContext } from '../../router/context.ts';
@@ -49,6 +50,7 @@ export function testContext(given: Fake<FullContext> = {}): FullContext {
     features,
     facts: new FeatureFacts(),
     register: (feature) => void features.push(feature),
+    events: new EventQueue(),
     isReady: () => true,
     isSynced: () => true,
     hasWaitedForPeers: () => true,

@@ -5,15 +5,16 @@
 
 import { quoteNickname } from '../../../lib/api/host-labels.ts';
 import type { NetworkEvent } from '../../../lib/api/network-overview.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { GatewayContext } from '../context.ts';
 
 /**
- * The number of consecutive polls that must see a route change before it is reported. After a
- * restart, a gateway becomes reachable shortly before its route advertisements arrive, and this gap
- * must not be reported as a route withdrawal.
+ * How long a route change must last before it is reported. After a restart, a gateway becomes
+ * reachable shortly before its route advertisements arrive, and this gap must not be reported as a
+ * route withdrawal.
  */
-const STABLE_POLLS = 2;
+const STABLE_MS = 2_000;
 /**
  * Maximum number of route changes to report individually for one gateway. If there are more, a
  * single summary event is reported instead.
@@ -28,9 +29,7 @@ export class OfferEventTracker {
    * as a route withdrawal.
    */
   #reportedOffers: Map<PeerName, readonly string[]> | null = null;
-  /**
-   * For each gateway, the number of consecutive polls that have seen an unreported route change.
-   */
+  /** For each gateway with an unreported route change, the time at which it is reported. */
   #pendingChanges = new Map<PeerName, number>();
 
   constructor(context: GatewayContext) {
@@ -38,11 +37,11 @@ export class OfferEventTracker {
   }
 
   /**
-   * Returns events for the route changes not yet reported. Call this about once a second, after the
-   * wait for peers at startup.
+   * Returns events for the route changes not yet reported. Follow this function, after the wait for
+   * peers at startup.
    * @param offers The subnets that each gateway advertises.
    */
-  poll(offers: ReadonlyMap<PeerName, readonly string[]>): NetworkEvent[] {
+  takeEvents(offers: ReadonlyMap<PeerName, readonly string[]>): NetworkEvent[] {
     const { mesh, env } = this.#context;
     this.#reportedOffers ??= new Map(offers);
     const reported = this.#reportedOffers;
@@ -57,9 +56,9 @@ export class OfferEventTracker {
       const now = offers.get(gateway) ?? [];
       const changes = describeChanges(reported.get(gateway) ?? [], now);
       if (changes.length === 0) return [];
-      const polls = (pending.get(gateway) ?? 0) + 1;
-      if (polls < STABLE_POLLS) {
-        this.#pendingChanges.set(gateway, polls);
+      const dueMs = pending.get(gateway) ?? env.clock.nowMs() + STABLE_MS;
+      if (!hasPassed(env.clock, dueMs)) {
+        this.#pendingChanges.set(gateway, dueMs);
         return [];
       }
       if (now.length > 0) reported.set(gateway, now);

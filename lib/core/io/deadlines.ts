@@ -29,3 +29,17 @@ export function hasPassed(clock: Clock, atMs: number): boolean {
   dependOn(clock, wakeAtMs);
   return false;
 }
+
+/**
+ * Wraps a function for `Scheduler.follow`, so that it runs `delayMs` after the first change. It then
+ * handles all changes of that time together, and no request waits for it.
+ */
+export function afterDelay(clock: Clock, delayMs: number, run: () => void): () => void {
+  let dueMs: number | null = null;
+  return () => {
+    dueMs ??= clock.nowMs() + delayMs;
+    if (!hasPassed(clock, dueMs)) return;
+    run();
+    dueMs = null;
+  };
+}

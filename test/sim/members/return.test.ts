@@ -222,7 +222,7 @@ test('a revoked token or a new password keeps an expired host out', (t) => {
   const { issuer, tokenId, addWorker, rejoin, expire } = start(t);
   const worker = addWorker(3);
   expire(worker);
-  issuer.members.tokens.revokeToken(tokenId);
+  issuer.members.revokeToken(tokenId);
   assert.throws(() => rejoin(worker), /an admin revoked it/);
   issuer.members.prepareRotation().apply();
   assert.throws(() => rejoin(worker), /password has changed/);

@@ -42,7 +42,10 @@ export function addExpiry(node: MemberNode, listRangeOwners = (): PeerName[] => 
   const status = () => ({ owners: listRangeOwners().map((peer) => ({ peer })) });
   const context = memberContext(members, { env, mesh, ipam: { client: { status } } });
   const service = new ExpiryService(context, () => true);
-  node.poll({ nextTimeoutMs: () => 0, handleTimeout: () => service.poll() }, 1_000);
+  node.poll(
+    { nextTimeoutMs: () => 0, handleTimeout: () => service.isNeeded && service.poll() },
+    1_000,
+  );
   return env.health;
 }
 

@@ -90,7 +90,7 @@ test('a link that is down is a fault if there are other members and none is reac
 test('weave status tells a former admin how to become one again, without a warning', () => {
   const rig = new MemberRig();
   rig.rotateOn(rig.addAdmin(2));
-  rig.monitor.poll();
+  rig.monitor.takeEvents();
   const status = renderStatus(rig.report());
   assert.match(
     status,
@@ -105,7 +105,7 @@ test('a removed host shows one warning, even while it still has a connection', (
   rig.rotateOn(admin);
   admin.removeWorkers([nameOf(1)]);
   replicate(admin, rig.members);
-  rig.monitor.poll();
+  rig.monitor.takeEvents();
   const warnings = renderStatus(rig.report()).match(/(Fault|Warning): .*/g) ?? [];
   assert.equal(warnings.length, 1);
   assert.match(warnings.join(), /^Fault: this host was removed from the network; run 'weave join/);

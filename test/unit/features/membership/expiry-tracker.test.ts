@@ -88,3 +88,11 @@ test('a host gets time to connect after it has joined, and after the admin was s
   assert.equal(admin.see('missing', CONNECT_GRACE_MS - 1_000), 'suspected');
   assert.equal(admin.see('missing'), 'expired');
 });
+
+test('a pause in the views while there are no ephemeral hosts delays no later expiry', () => {
+  const admin = new Admin(3_000);
+  admin.tracker.handleView({ members: [], isOffline: false }, admin.nowMs);
+  admin.nowMs += HOUR_MS;
+  admin.see('reachable');
+  assert.equal(admin.see('missing', 3_000), 'expired');
+});

@@ -103,13 +103,11 @@ test("a token's grants are discarded with the records of its last expired host",
   const { certificate } = members.admit(identityOf(3), FLEET);
   replicate(members, other);
   members.expire([identityOf(3)]);
-  rig.monitor.poll();
   rig.monitor.takeEvents();
   discardExpiries(rig);
   replicate(other, members);
   members.receive([decodeTrustRecord(Uint8Array.fromHex(certificate))], 'gossip');
   assert.deepEqual(entries(), []);
-  rig.monitor.poll();
   assert.doesNotMatch(JSON.stringify(rig.monitor.takeEvents()), /grant/);
 });
 
@@ -252,7 +250,6 @@ test('events name the subject and the host of a grant', () => {
   rig.addWorker(2);
   const texts = [grant, withdraw].map((change) => {
     change(peerOf(2), 'network:shop_*');
-    rig.monitor.poll();
     return rig.monitor.takeEvents().at(-1)?.text;
   });
   assert.deepEqual(texts, [

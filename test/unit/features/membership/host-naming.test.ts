@@ -12,8 +12,9 @@ import { addRule, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 /** Starts confirming the name of a host that has no configured peers. */
 function start(t: TestContext, { env, context }: MemberRig) {
-  const every = t.mock.method(env.scheduler, 'every', () => {});
+  const every = t.mock.method(env.scheduler, 'every', () => () => {});
   confirmOwnNameWhenSynced(context);
+  env.scheduler.catchUp();
   const timer = every.mock.calls.find((call) => call.arguments[1] === 'name of this host');
   return { poll: timer?.arguments[2] ?? assert.fail() };
 }

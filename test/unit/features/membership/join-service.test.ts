@@ -289,7 +289,7 @@ test('an issuer that has just started waits for revocations if there is another 
   Object.assign(time, { hasWaited: true, isBehind: true });
   t.mock.timers.tick(1000);
   assert.equal(early.proceed(), null);
-  other.tokens.revokeToken(token.id.toHex());
+  other.revokeToken(token.id.toHex());
   replicate(other, members);
   time.isBehind = false;
   t.mock.timers.tick(1000);

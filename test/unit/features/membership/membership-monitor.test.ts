@@ -7,21 +7,22 @@ import {
   listMembershipWarnings,
   MembershipMonitor,
 } from '../../../../features/membership/membership-monitor.ts';
+import { afterDelay } from '../../../../lib/core/io/deadlines.ts';
 import { formatProblem, type Problem } from '../../../../lib/core/problem.ts';
 import { removeHosts } from '../../../support/members.ts';
 import { problemLines } from '../../../support/problems.ts';
+import { waitFor } from '../../../support/wait.ts';
 import { connection } from '../../router/report/report-rig.ts';
 import { addRule, identityOf, MemberRig, nameOf, peerOf, replicate } from './member-rig.ts';
 
 const WORKER = { isAdmin: false, tokenId: null };
 
 function pollEvents(monitor: MembershipMonitor): string[] {
-  monitor.poll();
   return monitor.takeEvents().map(({ host, text }) => `${host} ${text}`);
 }
 
 function pollWarnings(rig: MemberRig): string {
-  rig.monitor.poll();
+  rig.monitor.takeEvents();
   return problemLines(rig.env.health).join('\n');
 }
 
@@ -94,15 +95,26 @@ test('a burst of new members produces rate-limited summary events instead of one
   assert.deepEqual(pollEvents(rig.monitor), ['host1 learned of 20 admissions by host2']);
 });
 
-test('the membership monitor rescans the members only after the membership has changed', (t) => {
+test('the monitor compares a while after a change of the membership, and only then', async () => {
   const rig = new MemberRig();
-  rig.monitor.poll();
-  const list = t.mock.method(rig.members, 'list');
-  rig.monitor.poll();
-  for (let host = 2; host < 9; host++) rig.addWorker(host);
-  assert.equal(list.mock.callCount(), 0);
-  rig.monitor.poll();
-  assert.ok(list.mock.callCount() <= 2);
+  rig.tickMs = 0;
+  const batches: string[][] = [];
+  const compare = () => void batches.push(pollEvents(rig.monitor));
+  const follower = rig.env.scheduler.follow('events', afterDelay(rig.env.clock, 50, compare));
+  const pass = async (count: number): Promise<void> => {
+    await follower.settle();
+    assert.equal(batches.length, count - 1);
+    rig.nowMs += 50;
+    await waitFor('a comparison', 5_000, () => batches.length === count);
+    assert.ok(follower.isSettled);
+  };
+  await pass(1);
+  addRule(rig.members, 'web [db]');
+  await follower.settle();
+  addRule(rig.members, 'app [db]');
+  await pass(2);
+  assert.deepEqual(batches, [[], ['host1 added rule web -> db', 'host1 added rule app -> db']]);
+  await follower.stop();
 });
 
 test('the event for a newly joined host has its certified name before the host connects', () => {

@@ -39,8 +39,10 @@ const SOURCES: Readonly<Record<string, () => readonly NetworkEvent[]>> = {
     let count = 0;
     const list = () => Array.from({ length: count }, (_, at) => `192.168.${at}.0/24`);
     const mesh = { canReach: () => true, findPeer: () => ({ nickname: 'host1' }) };
-    const tracker = new OfferEventTracker(testContext({ mesh }));
-    const poll = () => tracker.poll(new Map([[nameOf(1), list()]]));
+    let nowMs = 0;
+    const clock = { nowMs: () => (nowMs += 1_000), wallMs: () => 0 };
+    const tracker = new OfferEventTracker(testContext({ mesh, env: { clock } }));
+    const poll = () => tracker.takeEvents(new Map([[nameOf(1), list()]]));
     return [0, 1, 0, 20].flatMap((next) => {
       count = next;
       return [...poll(), ...poll()];
@@ -57,7 +59,6 @@ const SOURCES: Readonly<Record<string, () => readonly NetworkEvent[]>> = {
       () => Array.from({ length: 11 }, (_, at) => rig.addWorker(10 + at)),
     ].flatMap((change) => {
       change();
-      rig.monitor.poll();
       return rig.monitor.takeEvents();
     });
   },

@@ -14,10 +14,15 @@ test('an event is emitted when a gateway changes its advertised routes, but not 
     findPeer: () => ({ nickname: 'host1' }),
     hasLeftPermanently: () => false,
   };
-  const tracker = new OfferEventTracker(testContext({ mesh }));
+  let nowMs = 0;
+  const clock = { nowMs: () => nowMs, wallMs: () => 0 };
+  const tracker = new OfferEventTracker(testContext({ mesh, env: { clock } }));
   const listOffers = () => new Map(offers.length === 0 ? [] : [[1 as PeerName, offers]]);
   const poll = (count: number): string[] =>
-    Array.from({ length: count }, () => tracker.poll(listOffers()))
+    Array.from({ length: count }, () => {
+      nowMs += 1_000;
+      return tracker.takeEvents(listOffers());
+    })
       .flat()
       .map(({ host, text }) => `${host} ${text}`);
   assert.deepEqual(poll(5), []);
