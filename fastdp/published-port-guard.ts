@@ -6,7 +6,15 @@
  * Every host checks the ports of every target. Otherwise it could route a refused packet onwards,
  * and the target would credit that packet to it.
  */
-import { type Cidr, type Family, getCidrBounds, type Ip, ipBytes, isIpv6 } from '../lib/core/ip.ts';
+import {
+  type Cidr,
+  type Family,
+  getCidrBounds,
+  type Ip,
+  ipBytes,
+  isIpv6,
+  toHostCidr,
+} from '../lib/core/ip.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import { readU16, readU32 } from './packet/datagram-layout.ts';
 import { ETHERTYPE_IPV4, ETHERTYPE_IPV6, type FrameBytes } from './packet/frame.ts';
@@ -29,6 +37,16 @@ export interface PublishedPortTable {
     readonly addresses: readonly Ip[];
     readonly ports: readonly PublishedPort[];
   }[];
+  /**
+   * The ports of this host's containers whose addresses are unknown. They are guarded at every
+   * address that such a container could have.
+   */
+  readonly unlocated?: {
+    readonly networks: readonly Cidr[];
+    /** The addresses that are known to belong to others. */
+    readonly except: readonly Ip[];
+    readonly ports: readonly PublishedPort[];
+  };
 }
 
 /** The IPv6 extension headers, behind which a port could hide. Source: RFC 8200 4. */
@@ -36,14 +54,46 @@ const EXTENSION_HEADERS = [0, 43, 44, 51, 60];
 const FRAGMENT_HEADER = { type: 44, bytes: 8, offsetMask: 0xfff8 };
 const IPV4_FRAGMENT_OFFSET_MASK = 0x1fff;
 
+interface Prefix {
+  readonly prefix: Uint8Array;
+  readonly bits: number;
+}
+
+const toPrefix = ({ address, prefixLength }: Cidr): Prefix => ({
+  prefix: ipBytes(address),
+  bits: prefixLength,
+});
+
+/** Returns whether one of the prefixes contains the address of `bytes` bytes at `at`. */
+function isInPrefixes(
+  prefixes: readonly Prefix[],
+  buffer: Uint8Array,
+  at: number,
+  bytes: number,
+): boolean {
+  for (const { prefix, bits } of prefixes) {
+    if (prefix.length !== bytes) continue;
+    let i = 0;
+    while (i < bytes && prefix[i] === buffer[at + i]) i++;
+    const difference = (prefix[i] ?? 0) ^ (buffer[at + i] ?? 0);
+    if (i === bytes || 8 * i + Math.clz32(difference) - 24 >= bits) return true;
+  }
+  return false;
+}
+
 export class PublishedPortGuard {
   /** The targets' addresses, by their last two bytes. */
   readonly #targets = new Map<number, { address: Uint8Array; ports: readonly PublishedPort[] }[]>();
   /** The first and last address of each IPv4 network that is not public. */
   readonly #nonClients: readonly (readonly [number, number])[];
-  readonly #ipv6NonClients: readonly { readonly prefix: Uint8Array; readonly bits: number }[];
+  readonly #ipv6NonClients: readonly Prefix[];
+  readonly #unlocated: {
+    readonly networks: readonly Prefix[];
+    readonly except: readonly Prefix[];
+    readonly ports: readonly PublishedPort[];
+  } | null;
 
-  constructor({ nonClients, targets }: PublishedPortTable) {
+  constructor({ nonClients, targets, unlocated }: PublishedPortTable) {
     for (const { addresses, ports } of targets) {
       for (const address of addresses.map(ipBytes)) {
         const key = readU16(address, address.length - 2);
@@ -53,9 +103,14 @@ export class PublishedPortGuard {
     this.#nonClients = nonClients
       .filter(({ address }) => !isIpv6(address))
       .map((network) => getCidrBounds(network).map(Number) as [number, number]);
-    this.#ipv6NonClients = nonClients
-      .filter(({ address }) => isIpv6(address))
-      .map(({ address, prefixLength }) => ({ prefix: ipBytes(address), bits: prefixLength }));
+    this.#ipv6NonClients = nonClients.filter(({ address }) => isIpv6(address)).map(toPrefix);
+    this.#unlocated = unlocated
+      ? {
+          networks: unlocated.networks.map(toPrefix),
+          except: unlocated.except.map((address) => toPrefix(toHostCidr(address))),
+          ports: unlocated.ports,
+        }
+      : null;
   }
 
   /**
@@ -69,6 +124,12 @@ export class PublishedPortGuard {
     const isV6 = type === ETHERTYPE_IPV6;
     const end = at + (isV6 ? 40 : 20);
     if (!(isV6 || type === ETHERTYPE_IPV4) || end > offset + bytes) return true;
+    const unlocated = this.#unlocated;
+    if (unlocated !== null && !this.#allowsPort(unlocated.ports, peer, frame, at, isV6)) {
+      const size = isV6 ? 16 : 4;
+      const isInside = isInPrefixes(unlocated.networks, buffer, end - size, size);
+      if (isInside && !isInPrefixes(unlocated.except, buffer, end - size, size)) return false;
+    }
     const targets = this.#targets.get(readU16(buffer, end - 2));
     if (targets === undefined) return true;
     // All matches count, so that a host opens nothing by announcing another's address.
@@ -121,12 +182,6 @@ export class PublishedPortGuard {
   }
 
   #isPublicIpv6(buffer: Uint8Array, at: number): boolean {
-    for (const { prefix, bits } of this.#ipv6NonClients) {
-      let i = 0;
-      while (i < 16 && prefix[i] === buffer[at + i]) i++;
-      const difference = (prefix[i] ?? 0) ^ (buffer[at + i] ?? 0);
-      if (i === 16 || 8 * i + Math.clz32(difference) - 24 >= bits) return false;
-    }
-    return true;
+    return !isInPrefixes(this.#ipv6NonClients, buffer, at, 16);
   }
 }

@@ -22,6 +22,8 @@ export interface PublicationsContext
   extends FeatureContext<unknown, PublicationsState>,
     FactsContext {
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
+  /** Returns whether a workload's names were lost or refused. */
+  hasUnknownNames(id: string): boolean;
   /** The access rules of features/access. */
   readonly portRules: {
     judge(address: Ip, ports: Ports): PortAccess;
@@ -41,16 +43,15 @@ export type ListContext = Pick<MemberContext, 'authority' | 'store' | 'env' | 'n
 
 type NetworksContext = Pick<PublicationsContext, 'config' | 'host' | 'hostDeps' | 'facts'>;
 
-/** Lists the overlay's subnets, and the networks that gateways route into it. */
-export const listInternalNetworks = ({
-  config,
-  host,
-  hostDeps,
-  facts,
-}: NetworksContext): Cidr[] => [
+export const listOverlayNetworks = ({ config, host, hostDeps }: NetworksContext): Cidr[] => [
   ...host.routes.exposedCidrs(),
   ...hostDeps.ipv6Mapping.withDerived(config.ipam === null ? [] : [config.ipam.universe]),
-  ...facts.approvedLans.value.map(({ cidr }) => cidr),
+];
+
+/** Lists the overlay's subnets, and the networks that gateways route into it. */
+export const listInternalNetworks = (context: NetworksContext): Cidr[] => [
+  ...listOverlayNetworks(context),
+  ...context.facts.approvedLans.value.map(({ cidr }) => cidr),
 ];
 
 /** Lists the networks of both families whose addresses never belong to a client. */

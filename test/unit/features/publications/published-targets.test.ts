@@ -3,8 +3,11 @@ import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
 import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
-import type { PublishedPortTable } from '../../../../fastdp/published-port-guard.ts';
-import type { MemberContext } from '../../../../features/publications/context.ts';
+import {
+  PublishedPortGuard,
+  type PublishedPortTable,
+} from '../../../../fastdp/published-port-guard.ts';
+import { listNonClients, type MemberContext } from '../../../../features/publications/context.ts';
 import { toReport } from '../../../../features/publications/describe-publications.ts';
 import type { Publication } from '../../../../features/publications/publication.ts';
 import type { PublicationList } from '../../../../features/publications/publication-list.ts';
@@ -13,11 +16,14 @@ import { PublicationTester } from '../../../../features/publications/publication
 import { verdictOf } from '../../../../features/publications/verdict.ts';
 import type { KernelPlan, Planner } from '../../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../../host/reconciler/reconciled-plan.ts';
+import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.ts';
 import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
 import { type Fake, fake, testContext } from '../../../support/context.ts';
+import { EtherType, ethernet, ipv4, Protocol, udp } from '../../../support/traffic/frames.ts';
 
 const [SERVER, HOME] = [1, 2] as [PeerName, PeerName];
 const DOMAIN = 'weave.local.';
@@ -92,6 +98,16 @@ function startTarget(t: TestContext, publication: Publication) {
   const context = createContext({
     hasWaitedForPeers: () => false,
     store: testContext().store,
+    hasUnknownNames: (id) => id === 'forgotten',
+    workloadStore: {},
+    workloads: {
+      registry: {
+        attachedWorkloads: () => [
+          { id: 'nameless', spec: { ...EMPTY_ATTACH_SPEC, cidrs: ['10.32.0.9/12'] } },
+          { id: 'web', spec: { ...EMPTY_ATTACH_SPEC, cidrs: ['10.32.0.5/12'], names: ['web'] } },
+        ],
+      },
+    },
     names: {
       ...{ table, domain: DOMAIN },
       get hosts() {
@@ -119,6 +135,7 @@ function startTarget(t: TestContext, publication: Publication) {
     },
     sleeve: { setPublishedPorts: (given) => void guardTables.push(given) },
   });
+  context.facts.nonClients.provide(() => listNonClients(context));
   t.after(() => context.env.scheduler.stop());
   new PublicationService(context, fake<PublicationList>({ list: () => [publication] }));
   const readGuardTable = (): PublishedPortTable => {
@@ -138,4 +155,34 @@ test("a host's published port stays guarded while its address is off the bridge"
 test("no route or boot rule is replaced while the server's address may still arrive", (t) => {
   const [inContainers, onHost] = startTarget(t, publish('web')).planners.map((it) => it.plan());
   assert.deepEqual([inContainers, onHost?.routing, onHost?.atBoot], [null, null, null]);
+});
+
+test("a published workload's port is closed to the server before it has its name", (t) => {
+  const { table, readGuardTable } = startTarget(t, publish('web'));
+  const register = (name: string, data: string, containerId = name): void => {
+    const record = { type: 'A', origin: HOME, version: 1, tombstone: 0 } as const;
+    table.merge([{ ...record, hostname: `${name}.${DOMAIN}`, data, containerId }]);
+  };
+  /** Returns whether the server may send there from a private address. */
+  const isOpen = (to: string, port: number = ports.first): boolean => {
+    const ips = { from: '10.32.0.2', to };
+    const packet = ipv4(ips, Protocol.udp, udp(ips, [9, port], Buffer.alloc(8)));
+    const macs = { from: '02:00:00:00:00:01', to: '02:00:00:00:00:02' };
+    const buffer = ethernet(macs, EtherType.ipv4, packet);
+    const frame = { buffer, offset: 0, bytes: buffer.length };
+    return new PublishedPortGuard(readGuardTable()).allows(SERVER, frame, 14);
+  };
+  register('db', '10.32.0.6');
+  register('automatic', '10.32.0.7', 'forgotten');
+  register('static', '10.32.0.8', EXTERNAL_ADDRESS_ID);
+  const doubtful = ['10.32.0.7', '10.32.0.8', '10.32.0.200'];
+  for (const address of ['10.32.0.5', ...doubtful]) assert.equal(isOpen(address), false, address);
+  // These are this host, two other workloads, and a machine in a routed LAN.
+  for (const address of ['10.32.0.1', '10.32.0.6', '10.32.0.9', '192.168.1.5'])
+    assert.ok(isOpen(address), address);
+  assert.ok(isOpen('10.32.0.5', 82));
+
+  register('web', '10.32.0.5');
+  assert.equal(isOpen('10.32.0.5'), false);
+  for (const address of doubtful) assert.ok(isOpen(address), address);
 });
