@@ -3,10 +3,12 @@
  * opened, the container list is read to compensate for missed events.
  * Source: spec/weave-net-2/docker.md, spec/weave-net-2/ipam.md 13.
  */
+
 import { existsSync } from 'node:fs';
 import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { ContainerState } from '../../lib/core/containers.ts';
 import { errorText } from '../../lib/core/errors.ts';
+import { announce, announceAll, dependOn } from '../../lib/core/facts.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import {
   type ContainerEvent,
@@ -76,11 +78,12 @@ export class ContainerEngineWatcher {
   }
 
   /**
-   * Returns a container's state, or null if an engine that might have it is unreachable.
+   * Returns a container's state, or null if an engine that might have it is unreachable. It is a fact.
    * @param id The full container ID.
    * @param engine The socket of the engine that last had the container, or null if unknown.
    */
   stateOf(id: string, engine: string | null = null): ContainerState | null {
+    for (const each of this.#engines) dependOn(each, id);
     const known = this.#engines.find(({ isRunningByContainer }) => isRunningByContainer?.has(id));
     if (known !== undefined)
       return known.isRunningByContainer?.get(id) === true ? 'running' : 'stopped';
@@ -205,6 +208,7 @@ class WatchedEngine {
       const list = containerList.parse(response);
       this.isRunningByContainer = new Map(list.map(({ Id, State }) => [Id, !STOPPED.has(State)]));
       this.#wasConnected = true;
+      announceAll(this);
       for (const event of this.#bufferedEvents.splice(0)) this.#applyEvent(event);
     } catch (error) {
       if (this.#endStream === stream) this.#handleEnd(errorText(error));
@@ -234,6 +238,7 @@ class WatchedEngine {
     if (kind === 'destroyed') this.isRunningByContainer?.delete(id);
     else if (kind === 'started') this.isRunningByContainer?.set(id, true);
     else if (kind === 'created' || kind === 'died') this.isRunningByContainer?.set(id, false);
+    announce(this, id);
   }
 
   #handleEnd(reason: string): void {
@@ -247,6 +252,7 @@ class WatchedEngine {
       });
     }
     this.isRunningByContainer = null;
+    announceAll(this);
     this.#bufferedEvents = [];
     this.#tryLater();
   }
