@@ -9,6 +9,7 @@ import type { AttachedWorkload } from '../../host/linux/link-state.ts';
 import { parseComposeProject, parseComposeReplica } from '../../lib/core/compose-labels.ts';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
 import { parseHostName } from '../../lib/core/domain-name.ts';
+import { createFactMap } from '../../lib/core/facts.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
 import { parseOrNull } from '../../lib/core/untrusted-text.ts';
 import { type DockerContext, isOpen } from './context.ts';
@@ -22,11 +23,8 @@ import { getEndpointHostVethName } from './veth-manager.ts';
 export class ContainerNetworkConfigurator {
   readonly #context: DockerContext;
   readonly #resolvers: ResolverManager;
-  /**
-   * The IDs of endpoints whose container has been set up. The size is limited by the number of
-   * endpoints.
-   */
-  #configuredEndpoints = new Set<string>();
+  /** The ID of each endpoint's container, once it has been set up. There is one for each lease. */
+  readonly #configured = createFactMap<string, string>();
   /** Serialises updates, so that a stale container name cannot overwrite a newer one. */
   readonly #queue = new SerialQueue();
 
@@ -42,8 +40,11 @@ export class ContainerNetworkConfigurator {
    */
   async setUpPending(renamed: string | null = null): Promise<void> {
     await this.#queue.run('', async () => {
-      const { engines } = this.#context;
-      const pending = this.#pendingLeases(renamed);
+      const { engines, leases } = this.#context;
+      const present = new Set(leases.listEndpoints().map(({ id }) => id));
+      for (const [endpoint, container] of this.#configured)
+        if (container === renamed || !present.has(endpoint)) this.#configured.delete(endpoint);
+      const pending = this.listPending();
       const networks = new Set(pending.flatMap(({ endpoint }) => endpoint?.network ?? []));
       if (networks.size === 0) return;
       const results: PromiseSettledResult<void>[] = [];
@@ -80,20 +81,10 @@ export class ContainerNetworkConfigurator {
   }
 
   /** Returns the leases whose container has joined the network but has not been set up yet. */
-  #pendingLeases(renamed: string | null): DockerLease[] {
-    const used = this.#context.leases.list().filter(({ endpoint }) => endpoint !== null);
-    const before = this.#configuredEndpoints;
-    this.#configuredEndpoints = new Set(
-      used.flatMap(({ container, endpoint }) => {
-        const isSettled = endpoint !== null && before.has(endpoint.id) && container?.id !== renamed;
-        return isSettled ? endpoint.id : [];
-      }),
-    );
-    return used.filter(({ endpoint }) => {
-      return (
-        endpoint !== null && endpoint.sandbox !== '' && !this.#configuredEndpoints.has(endpoint.id)
-      );
-    });
+  listPending(): DockerLease[] {
+    return this.#context.leases
+      .list()
+      .filter(({ endpoint }) => endpoint?.sandbox && !this.#configured.has(endpoint.id));
   }
 
   async #setUp(
@@ -148,7 +139,7 @@ export class ContainerNetworkConfigurator {
       this.#resolvers.handleConfigured(container, sandbox, attachment.netnsPath);
     }
     if (hasLeft()) return names?.handleWorkloadDetached(container.id, formatLeasedCidrs(lease));
-    this.#configuredEndpoints.add(endpoint.id);
+    this.#configured.set(endpoint.id, container.id);
     if (isRenamed) leases.update(cidr.address, { container });
   }
 

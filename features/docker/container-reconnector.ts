@@ -6,6 +6,7 @@
  */
 
 import { errorText } from '../../lib/core/errors.ts';
+import { createFactMap } from '../../lib/core/facts.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { DockerContext } from './context.ts';
 import type { PendingContainerReconnect } from './state.ts';
@@ -21,7 +22,7 @@ export class ContainerReconnector {
    * Maps each pending reconnection to its last error message, or to null if no attempt has failed
    * yet. The size is limited by the number of local containers.
    */
-  readonly #pendingReconnects = new Map<PendingContainerReconnect, string | null>();
+  readonly #pendingReconnects = createFactMap<PendingContainerReconnect, string | null>();
   /**
    * The IDs of the containers that `start` is still working on. The size is limited by the number
    * of local containers.
@@ -71,7 +72,6 @@ export class ContainerReconnector {
   /** Retries the pending reconnections. Call this periodically. */
   async retry(): Promise<void> {
     const { engines } = this.#context;
-    if (this.#pendingReconnects.size === 0) return;
     const present = await engines.responsiveSockets();
     for (const reconnection of this.list()) {
       const { engine, container } = reconnection;

@@ -1,5 +1,6 @@
 /** Extends the router's context with the state that all parts of the Docker plugin share. */
 
+import type { Follower } from '../../lib/core/io/follower.ts';
 import { formatCidr, networkOf, parseCidr, parseIp } from '../../lib/core/ip.ts';
 import type { AddressService } from '../../workloads/addresses/address-service.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
@@ -25,14 +26,22 @@ export interface DockerContext extends ParentContext {
   readonly counters: Record<'docker-requests' | 'docker-request-failures', number>;
 }
 
-/** @param onChange Called whenever a lease or a network's settings have changed. */
-export function createDockerContext(parent: ParentContext, onChange: () => void): DockerContext {
+export function createDockerContext(parent: ParentContext): DockerContext {
   const { config, env, ipam, workloadStore } = parent;
   const saved = workloadStore.section(dockerStateSection);
   const engines = new DockerEngineClient(config.engineSockets);
-  const leases = new DockerLeases(heldLeases(saved.loaded.leases, ipam), env.clock, onChange);
+  const leases = new DockerLeases(
+    heldLeases(saved.loaded.leases, ipam),
+    env.clock,
+    saved.markDirty,
+  );
   saved.registerProvider('leases', () => leases.list().map(storedLease));
-  const networks = new DockerNetworkManager(parent, engines, saved.loaded.networks, onChange);
+  const networks = new DockerNetworkManager(
+    parent,
+    engines,
+    saved.loaded.networks,
+    saved.markDirty,
+  );
   saved.registerProvider('networks', () => networks.list());
   return {
     ...parent,
@@ -44,6 +53,13 @@ export function createDockerContext(parent: ParentContext, onChange: () => void)
     veths: new VethManager(parent),
     counters: { 'docker-requests': 0, 'docker-request-failures': 0 },
   };
+}
+
+/** Like `Scheduler.follow`, until the context's scope stops. That does not wait for an engine. */
+export function follow({ env, scope }: DockerContext, name: string, run: () => unknown): Follower {
+  const follower = env.scheduler.follow(name, run);
+  scope.add(name, () => void follower.stop());
+  return follower;
 }
 
 type LeasedAddress = Pick<DockerLease, 'cidr' | 'allocatedAs'>;
@@ -64,6 +80,9 @@ export const isOpen = (context: DockerContext, lease: LeasedAddress): boolean =>
 /** Reports whether the router receives an engine's events, which a starting engine can't send. */
 export const isWatched = ({ workloads }: DockerContext, engine: string): boolean =>
   workloads.containerState('', engine) !== null;
+
+export const listWatchedEngines = (context: DockerContext): string[] =>
+  context.engines.dockerSockets.filter((each) => isWatched(context, each));
 
 /**
  * Filters the address leases that were loaded from disk. A lease is kept only if IPAM still shows

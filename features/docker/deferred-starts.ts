@@ -11,6 +11,7 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
@@ -45,6 +46,7 @@ const CONFIRMATION_MS = 50;
 const MAX_INSPECTED = 1024;
 
 export class DeferredStarts {
+  readonly needsRetry = new OwnedFact(false);
   readonly #context: DockerContext;
   readonly #queue = new SerialQueue();
   /** The failures by container ID. The size is limited by the number of local containers. */
@@ -55,7 +57,6 @@ export class DeferredStarts {
    */
   readonly #attempted = new Set<string>();
   #startingId: string | null = null;
-  #needsRetry = false;
 
   constructor(context: DockerContext) {
     this.#context = context;
@@ -88,20 +89,20 @@ export class DeferredStarts {
 
   /** Finishes what `startAll` could not. Call this periodically. */
   async retry(): Promise<void> {
-    if (this.#needsRetry) await this.#scanEngines();
+    if (this.needsRetry.value) await this.#scanEngines();
   }
 
   async #scanEngines(): Promise<void> {
     await this.#queue.run('', async () => {
       try {
         for (let pass = 0; pass < MAX_PASSES; pass++) {
-          this.#needsRetry = false;
+          this.needsRetry.value = false;
           for (const socket of await this.#context.engines.runningSockets())
             await this.#scan(socket);
-          if (!this.#needsRetry) return;
+          if (!this.needsRetry.value) return;
         }
       } catch (error) {
-        this.#needsRetry = true;
+        this.needsRetry.value = true;
         this.#context.env.log.warn('failed to find the Docker containers to start; retrying', {
           error: errorText(error),
         });
@@ -119,12 +120,12 @@ export class DeferredStarts {
     }
     // A container is listed as restarting until the engine has cleaned up after its failed start.
     for (const container of all.filter(({ state }) => state === 'restarting')) {
-      if (await this.#isWaiting(container)) this.#needsRetry = true;
+      if (await this.#isWaiting(container)) this.needsRetry.value = true;
     }
     for (const container of exited) {
       if (!(await this.#isWaiting(container))) continue;
       // Another container may be deferred during this start, so scan again afterwards.
-      this.#needsRetry = true;
+      this.needsRetry.value = true;
       const isRunning = await this.#start(container);
       const modes = [container.id, container.name].map((target) => `container:${target}`);
       for (const sidecar of exited.filter(({ networkMode }) => modes.includes(networkMode))) {

@@ -20,7 +20,13 @@ import type { ContainerEvent } from '../../workloads/registry/container-engine-a
 import type { WorkloadListener } from '../../workloads/registry/registry-runner.ts';
 import { ContainerNetworkConfigurator } from './container-network-configurator.ts';
 import { ContainerReconnector } from './container-reconnector.ts';
-import { createDockerContext, type DockerContext, isOpen, type ParentContext } from './context.ts';
+import {
+  createDockerContext,
+  type DockerContext,
+  follow,
+  isOpen,
+  type ParentContext,
+} from './context.ts';
 import { DeferredStarts } from './deferred-starts.ts';
 import { EndpointMonitor } from './endpoint-monitor.ts';
 import { EngineOutageMonitor } from './engine-outage-monitor.ts';
@@ -63,7 +69,7 @@ export class DockerService implements WorkloadListener {
   #hasTriedToServe = false;
 
   constructor(parent: ParentContext, linger: Linger) {
-    const context = createDockerContext(parent, () => this.#handleNetworkChange());
+    const context = createDockerContext(parent);
     this.#context = context;
     this.#binder = new PortBinder(context);
     this.#coordinator = new NetworkCoordinator(context);
@@ -88,12 +94,12 @@ export class DockerService implements WorkloadListener {
       this.#coordinator,
       this.#binder,
       this.#placementGuard,
+      this.resolvers,
     );
     this.#configurator = new ContainerNetworkConfigurator(context, this.resolvers);
     this.#endpointMonitor = new EndpointMonitor(context);
     this.#reconnector = new ContainerReconnector(context);
     this.#legacy = new LegacyContainers(context);
-    context.members?.subscribe(() => void this.#placementGuard.scan());
     context.register({
       report: () => this.report(),
       routes: createPlacementRoutes((request) => this.#changePlacement(request)),
@@ -112,13 +118,6 @@ export class DockerService implements WorkloadListener {
       await this.#placementGuard.scan();
       return isSigned || isApplied;
     });
-  }
-
-  #handleNetworkChange(): void {
-    this.#context.saved.markDirty();
-    this.#coordinator.handleLocalChange();
-    this.#binder.handleLeasesChanged();
-    this.resolvers.handleLeasesChanged();
   }
 
   /** Returns whether a bridge port belongs to a container that is missing from the saved state. */
@@ -145,31 +144,85 @@ export class DockerService implements WorkloadListener {
         .catch((error: unknown) =>
           env.log.warn('failed to recreate the Docker networks', errorFields(error)),
         );
-    const outageMonitor = new EngineOutageMonitor(this.#context);
-    const every = (intervalMs: number, name: string, run: () => unknown): void =>
-      this.#checks.add(name, env.scheduler.every(intervalMs, name, run));
-    every(CHECK_INTERVAL_MS, 'set up Docker containers', () => this.#configurator.setUpPending());
-    every(CHECK_INTERVAL_MS, 'bind Docker ports', () => this.#binder.poll());
-    every(MONITOR_INTERVAL_MS, 'check Docker endpoints', () => this.#endpointMonitor.check());
-    every(MONITOR_INTERVAL_MS, 'route to Docker containers', () =>
-      this.#coordinator.updateHostAccess(),
-    );
-    every(MONITOR_INTERVAL_MS, 'check Docker engines', () => outageMonitor.check());
-    every(MONITOR_INTERVAL_MS, 'check placements', () => this.#placementGuard.recheck());
-    every(RETRY_INTERVAL_MS, 'check Docker bridges', () => this.#coordinator.checkBridges());
-    every(RETRY_INTERVAL_MS, 'reconnect Docker containers', () => this.#reconnector.retry());
-    every(RETRY_INTERVAL_MS, 'start Docker containers', () => this.#deferredStarts.retry());
-    every(RETRY_INTERVAL_MS, 'expire Docker reservations', () =>
-      this.#ipamDriver.expireReservations(),
-    );
-    every(RETRY_INTERVAL_MS, 'prepare Docker networks', async () => {
-      if (networks.needsRetry) await this.#prepareNetworks();
-    });
-    every(RETRY_INTERVAL_MS, 'scan Docker containers', () => this.#legacy.scanIfNeeded());
+    this.#startChecks();
     // The workload registry may have listed the containers before this service subscribed to it, so
     // ask the registry to notify its subscribers of the listing again. Don't await the result,
     // because Docker may itself be blocked waiting for this plugin.
     void workloads.handleListed();
+  }
+
+  /** Each periodic task runs only while it has work, so an idle host runs none. */
+  #startChecks(): void {
+    const context = { ...this.#context, scope: this.#checks };
+    const outageMonitor = new EngineOutageMonitor(context);
+    follow(context, 'multicast routes', () => this.#endpointMonitor.restoreMulticastRoutes());
+    follow(context, 'placements', () => {
+      // The scan reads the placements only after it has asked the engines, which is not tracked.
+      void this.#placements.decided.value;
+      return this.#placementGuard.scan();
+    });
+    const every = (ms: number, name: string, isNeeded: () => boolean, run: () => unknown): void =>
+      this.#checks.add(name, context.env.scheduler.everyWhile(isNeeded, ms, name, run));
+    every(
+      CHECK_INTERVAL_MS,
+      'set up Docker containers',
+      () => this.#configurator.listPending().length > 0,
+      () => this.#configurator.setUpPending(),
+    );
+    every(
+      MONITOR_INTERVAL_MS,
+      'check Docker endpoints',
+      () => this.#endpointMonitor.needsIpv6Check,
+      () => this.#endpointMonitor.checkIpv6Routes(),
+    );
+    every(
+      MONITOR_INTERVAL_MS,
+      "check Docker's firewall rules",
+      () => outageMonitor.needsFirewallCheck,
+      () => outageMonitor.checkFirewallRules(),
+    );
+    every(
+      MONITOR_INTERVAL_MS,
+      'check placements',
+      () => this.#placementGuard.needsRescan.value,
+      this.#placementGuard.scan,
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'check Docker bridges',
+      () => this.#coordinator.needsBridgeCheck,
+      () => this.#coordinator.checkBridges(),
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'reconnect Docker containers',
+      () => this.#reconnector.list().length > 0,
+      () => this.#reconnector.retry(),
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'start Docker containers',
+      () => this.#deferredStarts.needsRetry.value,
+      () => this.#deferredStarts.retry(),
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'expire Docker reservations',
+      () => this.#ipamDriver.hasStaleReservations,
+      () => this.#ipamDriver.expireReservations(),
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'prepare Docker networks',
+      () => context.networks.needsRetry,
+      () => this.#prepareNetworks(),
+    );
+    every(
+      RETRY_INTERVAL_MS,
+      'scan Docker containers',
+      () => this.#legacy.needsScan.value,
+      () => this.#legacy.scan(),
+    );
   }
 
   /**
@@ -264,7 +317,7 @@ export class DockerService implements WorkloadListener {
       void this.#legacy.handleStarted(id);
     } else if (kind === 'destroyed') {
       void this.#ipamDriver.forgetContainer(id).catch(logFailure);
-      void this.#legacy.scanIfNeeded();
+      if (this.#legacy.needsScan.value) void this.#legacy.scan();
     } else if (kind === 'renamed') {
       void this.#configurator.setUpPending(id).catch(logFailure);
       if (formerName === undefined) return;

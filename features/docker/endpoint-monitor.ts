@@ -3,9 +3,11 @@
  * route after a link flap, and reports the containers whose lease is missing from `workloads.json`
  * or whose published ports cannot serve IPv6.
  */
+
 import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.ts';
 import { type AttachedWorkload, isDefaultRoute } from '../../host/linux/link-state.ts';
 import { isContainerId, SHORT_CONTAINER_ID_LENGTH } from '../../lib/core/containers.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { FIREWALL_BLOCKS } from '../../lib/core/problems.ts';
 import { sh } from '../../lib/core/shell.ts';
@@ -19,65 +21,53 @@ export class EndpointMonitor {
   readonly #context: DockerContext;
   /** The carrier changes of each bridge port when its multicast route was last restored. */
   readonly #carrierChangesAtRestore = new Map<string, number | null>();
-  /** The containers that had no lease at startup, and have kept their interface since. */
+  /** The containers that had no lease at startup. */
   #containersWithoutLease: readonly AttachedWorkload[] = [];
-  /** A cache of the bridge ports that have a lease. It is rebuilt on every miss. */
-  #leasedPorts = new Set<string>();
   /** The names of the containers that have IPv6 and published ports, but no IPv6 default route. */
-  #containersWithoutIpv6Route: readonly string[] = [];
+  readonly #containersWithoutIpv6Route = new OwnedFact<readonly string[]>([]);
 
   constructor(context: DockerContext) {
     this.#context = context;
     context.facts.portsWithLostLeases.provide(() => listPortsWithLostLeases(context));
-    context.env.health.watch(() => this.#containersWithoutLease.map(explainLostLease));
+    context.env.health.watch(() =>
+      this.#containersWithoutLease.filter(this.#lacksLease).map(explainLostLease),
+    );
     context.env.health.watch(() => context.leases.list().flatMap(explainLostAlias));
-    context.env.health.watch(() => this.#containersWithoutIpv6Route.map(explainNoIpv6Route));
+    context.env.health.watch(() => this.#containersWithoutIpv6Route.value.map(explainNoIpv6Route));
   }
 
   /** Finds the containers without a lease. Call this before the plugin serves requests. */
   async start(): Promise<void> {
-    const { host } = this.#context;
-    if (![...(await host.interfaceNames())].some((port) => this.#lacksLease(port))) return;
-    this.#containersWithoutLease = (await host.attachments()).filter(({ portName, target }) =>
-      this.hasLostLease(portName, target),
+    const { host, facts } = this.#context;
+    if (facts.portsWithLostLeases.value.size === 0) return;
+    this.#containersWithoutLease = (await host.attachments()).filter(
+      (each) => isContainerId(each.target) && this.#lacksLease(each),
     );
-  }
-
-  /** Call this every few seconds. */
-  async check(): Promise<void> {
-    await this.#forgetStoppedContainers();
-    await this.#restoreMulticastRoutes();
-    await this.#checkIpv6Routes();
   }
 
   /** Returns whether a bridge port belongs to a container whose lease is missing. */
-  hasLostLease(port: string, workloadId: string): boolean {
-    // A port is attributed to its container only after it has had a lease.
-    return isContainerId(workloadId) && this.#lacksLease(port);
+  hasLostLease(portName: string, workloadId: string): boolean {
+    return isContainerId(workloadId) && this.#lacksLease({ portName });
   }
 
-  #lacksLease(port: string): boolean {
-    if (!isEndpointPort(port) || this.#leasedPorts.has(port)) return false;
-    this.#leasedPorts = new Set(
-      this.#context.leases.listEndpoints().map(({ id }) => getEndpointHostVethName(id)),
-    );
-    return !this.#leasedPorts.has(port);
+  readonly #lacksLease = ({ portName }: { portName: string }): boolean =>
+    this.#context.facts.portsWithLostLeases.value.has(portName);
+
+  get needsIpv6Check(): boolean {
+    return this.#listIpv6Publishers().length + this.#containersWithoutIpv6Route.value.length > 0;
   }
 
-  async #forgetStoppedContainers(): Promise<void> {
-    if (this.#containersWithoutLease.length === 0) return;
-    const interfaces = await this.#context.host.interfaceNames();
-    this.#containersWithoutLease = this.#containersWithoutLease.filter(({ portName }) =>
-      interfaces.has(portName),
-    );
-  }
-
-  async #checkIpv6Routes(): Promise<void> {
-    const { host, hostDeps, leases } = this.#context;
+  #listIpv6Publishers(): DockerLease[] {
     // Docker has added a container's routes by the time that it has names.
-    const checked = leases
+    return this.#context.leases
       .list()
       .filter((lease) => publishesOverIpv6(lease) && lease.endpoint?.dns);
+  }
+
+  /** Call this periodically, because the host gets no event for a route inside a container. */
+  async checkIpv6Routes(): Promise<void> {
+    const { host, hostDeps } = this.#context;
+    const checked = this.#listIpv6Publishers();
     const attachments = checked.length === 0 ? [] : await host.attachments();
     const names = checked.flatMap(({ endpoint, container }) => {
       const port = getEndpointHostVethName(endpoint?.id ?? '');
@@ -86,16 +76,17 @@ export class EndpointMonitor {
       using inside = hostDeps.netns.open(attachment.netnsPath);
       return hostDeps.ip.routes(inside, 6).some(isDefaultRoute) ? [] : container.name;
     });
-    this.#containersWithoutIpv6Route = [...new Set(names)];
+    this.#containersWithoutIpv6Route.value = [...new Set(names)];
   }
 
-  async #restoreMulticastRoutes(): Promise<void> {
+  async restoreMulticastRoutes(): Promise<void> {
     const { host, veths } = this.#context;
+    // Until a container has names, Docker may still add the route, and would fail if it existed.
     const ports = new Set(
       this.#context.leases
         .listEndpoints()
-        .flatMap(({ id, hasMulticastRoute }) =>
-          hasMulticastRoute ? getEndpointHostVethName(id) : [],
+        .flatMap(({ id, hasMulticastRoute, dns }) =>
+          hasMulticastRoute && dns ? getEndpointHostVethName(id) : [],
         ),
     );
     for (const port of this.#carrierChangesAtRestore.keys())

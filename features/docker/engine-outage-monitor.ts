@@ -4,8 +4,9 @@
  */
 
 import { HOST_PORTS_LOST } from '../../host/problems.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { FIREWALL_BLOCKS } from '../../lib/core/problems.ts';
-import { type DockerContext, isWatched } from './context.ts';
+import { type DockerContext, follow, isWatched } from './context.ts';
 import { publishesOverIpv6 } from './leases.ts';
 import { DOCKER_ENGINE_UNREACHABLE } from './problems.ts';
 
@@ -20,12 +21,16 @@ export class EngineOutageMonitor {
   /** Docker's rules remain `unseen` if it uses legacy iptables, or manages no firewall. */
   #firewallRules: 'unseen' | 'present' | 'lost' = 'unseen';
   #hasOnlyIpv4Rules = false;
+  /** The result of `#countChanges` at the last check of the rules. */
+  readonly #checkedChanges = new OwnedFact<number | null>(null);
 
   constructor(context: DockerContext) {
     this.#context = context;
+    follow(context, 'the state of Docker engines', () => this.#noteOutages());
     context.env.health.watch(() =>
       [...this.#downSinceMs].flatMap(([socket, sinceMs]) => {
         if (context.env.clock.nowMs() - sinceMs < GRACE_MS) return [];
+        if (!context.engines.isDockerInstalled()) return [];
         const text = `the Docker engine at ${socket} is not answering, so the names and health of its containers cannot be tracked`;
         return DOCKER_ENGINE_UNREACHABLE.create(`Docker/${socket}`, text);
       }),
@@ -48,8 +53,7 @@ export class EngineOutageMonitor {
     });
   }
 
-  /** Call this every few seconds. */
-  check(): void {
+  #noteOutages(): void {
     const { config, env } = this.#context;
     const nowMs = env.clock.nowMs();
     for (const socket of config.engineSockets) {
@@ -57,14 +61,26 @@ export class EngineOutageMonitor {
         this.#downSinceMs.delete(socket);
       else if (!this.#downSinceMs.has(socket)) this.#downSinceMs.set(socket, nowMs);
     }
-    this.#checkFirewallRules();
   }
 
-  #checkFirewallRules(): void {
+  get needsFirewallCheck(): boolean {
+    return this.#countChanges() !== this.#checkedChanges.value;
+  }
+
+  /** Counts the changes to the host, or returns null if no running engine has containers. */
+  #countChanges(): number | null {
     const { config, hostDeps } = this.#context;
     const isUsed = config.engineSockets.some(
       (socket) => isWatched(this.#context, socket) && this.#hasContainers(socket),
     );
+    return isUsed ? hostDeps.monitor.changeCount('anything') : null;
+  }
+
+  /** Call this some seconds after a change, because Docker restores its rules after some reloads. */
+  checkFirewallRules(): void {
+    const { hostDeps } = this.#context;
+    const changes = this.#countChanges();
+    const isUsed = changes !== null;
     const chains = (isUsed ? hostDeps.nft.listChains(hostDeps.netns.host) : []).filter(
       ({ table, name }) => name === 'DOCKER' || table === 'docker-bridges',
     );
@@ -73,6 +89,7 @@ export class EngineOutageMonitor {
     if (!isUsed) this.#firewallRules = 'unseen';
     else if (chains.length > 0) this.#firewallRules = 'present';
     else if (this.#firewallRules === 'present') this.#firewallRules = 'lost';
+    this.#checkedChanges.value = changes;
   }
 
   /**
@@ -80,12 +97,10 @@ export class EngineOutageMonitor {
    * that expires is only a leftover, such as that of a removed container.
    */
   #hasContainers(socket: string): boolean {
-    const { leases, engines } = this.#context;
-    const hasLease = leases
+    return this.#context.leases
       .list()
       .some(
         ({ container, expiresAtMs }) => container?.engine === socket && expiresAtMs === undefined,
       );
-    return hasLease && engines.isDockerInstalled();
   }
 }

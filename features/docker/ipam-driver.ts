@@ -279,15 +279,29 @@ export class IpamDriver {
     await this.#dropLeases(reserved.filter((lease) => !isKept(lease)));
   }
 
-  /** Frees the reservations that are no longer needed. Call this periodically. */
-  async expireReservations(): Promise<void> {
+  /** Whether `expireReservations` has anything to do. It is a fact. */
+  get hasStaleReservations(): boolean {
+    const { leases } = this.#context;
+    return (
+      [this.#listGoneOwners(), leases.listSuperseded(), leases.listExpired()].flat().length > 0
+    );
+  }
+
+  /** A replacement that exits before it is identified leaves the lease to its removed predecessor. */
+  #listGoneOwners(): string[] {
     const { leases, workloads } = this.#context;
-    // A replacement that exits before it is identified leaves the lease to its removed predecessor.
-    for (const { container, isReleased, expiresAtMs } of leases.list()) {
-      if (!isReleased || expiresAtMs !== undefined || container === null) continue;
-      if (workloads.containerState(container.id, container.engine) === 'gone')
-        await this.forgetContainer(container.id);
-    }
+    return leases.list().flatMap(({ container, isReleased, expiresAtMs }) => {
+      if (!isReleased || expiresAtMs !== undefined || container === null) return [];
+      return workloads.containerState(container.id, container.engine) === 'gone'
+        ? container.id
+        : [];
+    });
+  }
+
+  /** Frees the reservations that are no longer needed. */
+  async expireReservations(): Promise<void> {
+    const { leases } = this.#context;
+    for (const id of this.#listGoneOwners()) await this.forgetContainer(id);
     for (const { cidr } of leases.listSuperseded()) leases.startExpiry(cidr.address);
     await this.#dropLeases(leases.listExpired());
   }

@@ -12,6 +12,7 @@
 
 import type { Clock } from '../../lib/core/clock.ts';
 import { createFactMap } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip, networkOf } from '../../lib/core/ip.ts';
 import type { DockerEndpoint, LeaseOwnerContainer, StoredLease } from './state.ts';
 import { isForIpv6 } from './state.ts';
@@ -63,6 +64,7 @@ export const formatLeasedCidrs = (lease: DockerLease): string[] =>
 export const publishesOverIpv6 = ({ ipv6, endpoint }: DockerLease): boolean =>
   ipv6 !== undefined && (endpoint?.ports ?? []).some(isForIpv6);
 
+/** Each lease is a fact, and so is their list. */
 export class DockerLeases {
   /**
    * The leases, keyed by address and ordered from least to most recently changed. The size of the
@@ -70,18 +72,18 @@ export class DockerLeases {
    */
   readonly #leases = createFactMap<Ip, DockerLease>();
   readonly #clock: Clock;
-  readonly #onChange: () => void;
+  readonly #markDirty: () => void;
 
   constructor(
     stored: readonly Omit<DockerLease, 'leasedAtMs'>[],
     clock: Clock,
-    onChange: () => void,
+    markDirty: () => void,
   ) {
     for (const lease of stored) {
       this.#leases.set(lease.cidr.address, { ...lease, leasedAtMs: Number.NEGATIVE_INFINITY });
     }
     this.#clock = clock;
-    this.#onChange = onChange;
+    this.#markDirty = markDirty;
   }
 
   list(): readonly DockerLease[] {
@@ -141,11 +143,11 @@ export class DockerLeases {
   }
 
   listExpired(): readonly DockerLease[] {
-    const nowMs = this.#clock.wallMs();
+    const offsetMs = this.#clock.nowMs() - this.#clock.wallMs();
     const expiring = this.list().filter(({ expiresAtMs }) => expiresAtMs !== undefined);
     return expiring.filter(
       ({ expiresAtMs = 0 }, index) =>
-        expiresAtMs <= nowMs || index < expiring.length - MAX_EXPIRING,
+        hasPassed(this.#clock, expiresAtMs + offsetMs) || index < expiring.length - MAX_EXPIRING,
     );
   }
 
@@ -181,12 +183,12 @@ export class DockerLeases {
   }
 
   drop(address: Ip): void {
-    if (this.#leases.delete(address)) this.#onChange();
+    if (this.#leases.delete(address)) this.#markDirty();
   }
 
   #set(lease: DockerLease): void {
     this.#leases.delete(lease.cidr.address);
     this.#leases.set(lease.cidr.address, lease);
-    this.#onChange();
+    this.#markDirty();
   }
 }

@@ -5,7 +5,7 @@
 
 import type { DockerNetworkReport } from '../../lib/api/status-report.ts';
 import { equalBytes } from '../../lib/core/bytes.ts';
-import { announce, createFactMap, dependOn, derive } from '../../lib/core/facts.ts';
+import { createFactMap, derive } from '../../lib/core/facts.ts';
 import { EVERY_SUBJECT, networkSubject } from '../../lib/core/grant.ts';
 import {
   type Cidr,
@@ -52,8 +52,7 @@ interface NetworkDirectoryDeps {
   /** The overlay's IPv6 prefix. A subnet in it follows its IPv4 subnet, and cannot be claimed. */
   readonly derivedRange?: Cidr | null;
   readonly records: Pick<RecordStore, 'subscribe' | 'publish' | 'recordsFrom'>;
-  /** Called when another host's entries have changed. */
-  readonly onRemoteChange: () => void;
+  readonly listOwnEntries: () => readonly NetworkEntry[];
   /** Returns whether a host may run a subject (lib/core/grant.ts). An admin may run any. */
   readonly isGranted: (host: PeerName, subject: string) => boolean;
   /** Returns whether a name on the open network needs a grant, even if no admin uses it. */
@@ -70,16 +69,24 @@ interface Index {
   readonly byAddress: ReadonlyMap<Ip, ListedNetworkEntry>;
 }
 
+/** Everything that it returns is a fact, provided that its dependencies read only facts. */
 export class NetworkDirectory {
   readonly #listeners: (() => void)[] = [];
   readonly #deps: NetworkDirectoryDeps;
-  /** The record store limits the number of hosts. */
+  /** The other hosts' entries. The record store limits the number of hosts. */
   readonly #entriesByHost = createFactMap<PeerName, readonly ListedNetworkEntry[]>();
   /** The last complete entries of each host that has an unreadable record. */
   readonly #keptByHost = new Map<PeerName, readonly NetworkEntry[]>();
-  /** The contents of this host's records, by record number. */
-  #localRecords: readonly Uint8Array[] = [];
-  #localIpv6Record: Uint8Array = new Uint8Array(0);
+  readonly #ownRecords = derive(() => {
+    const entries = this.#deps.listOwnEntries();
+    return { numbered: encodeNetworkEntries(entries), ipv6: encodeIpv6Record(entries) };
+  });
+  /** Decoding gives this host the same sanitised text as its peers. */
+  readonly #ownEntries = derive(() => {
+    const { numbered, ipv6 } = this.#ownRecords.value;
+    const decoded = [...numbered.map(decodeNetworkRecord), decodeIpv6Record(ipv6)];
+    return withOrigin(this.#deps.localPeer, joinNetworkRecords(decoded));
+  }, Object.is);
   readonly #counted = derive(() => this.#listCounted(), Object.is);
   readonly #claims = derive(() => listClaims(this.#counted.value, this.#deps.derivedRange));
   readonly #index = derive(
@@ -87,13 +94,11 @@ export class NetworkDirectory {
     Object.is,
   );
 
+  /** Publishes this host's entries, and subscribes to the others. Do so before the mesh starts. */
   constructor(deps: NetworkDirectoryDeps) {
+    const { localPeer, records } = deps;
     this.#deps = deps;
-  }
-
-  /** Subscribes to the records. Call this after the first `publish`, and before the mesh starts. */
-  start(): void {
-    const { localPeer, records, onRemoteChange } = this.#deps;
+    this.publish();
     records.subscribe(HOST_RECORD_TYPE.dockerNetworks, {
       decode: (content, { number }) =>
         number === IPV6_RECORD_NUMBER
@@ -102,15 +107,17 @@ export class NetworkDirectory {
       isPartial: ({ hasUnknownKind, hasUnreadableEnd }) => hasUnknownKind || hasUnreadableEnd,
       onRecords: (host, decoded) => {
         // Peers send back the records of this router's previous run, which may need withdrawing.
-        if (host === localPeer) return this.#publishChangedRecords();
+        if (host === localPeer) return this.publish();
         const isComplete = !decoded.some(({ hasUnreadableEnd }) => hasUnreadableEnd);
         const kept = isComplete
           ? []
           : (this.#keptByHost.get(host) ?? this.#entriesByHost.get(host) ?? []);
         if (isComplete) this.#keptByHost.delete(host);
         else this.#keptByHost.set(host, kept);
-        this.#store(host, [...kept.map(withoutNames), ...joinNetworkRecords(decoded)]);
-        onRemoteChange();
+        const entries = [...kept.map(withoutNames), ...joinNetworkRecords(decoded)];
+        if (entries.length === 0) this.#entriesByHost.delete(host);
+        else this.#entriesByHost.set(host, withOrigin(host, entries));
+        for (const listener of this.#listeners) listener();
       },
     });
   }
@@ -125,7 +132,7 @@ export class NetworkDirectory {
    * port, or null if there is none.
    */
   listClosedNetworks(host: PeerName) {
-    const entries = this.#entriesByHost.get(host) ?? [];
+    const entries = this.#listEntriesOf(host);
     return this.claims
       .filter(({ origin, kind }) => origin === host && kind !== 'open')
       .map(({ network: name, kind, subnet }) => ({
@@ -146,7 +153,7 @@ export class NetworkDirectory {
       if (kind === 'open') continue;
       const isShared = allocationRange !== undefined && cidrsOverlap(subnet, allocationRange);
       const addresses = isShared
-        ? (this.#entriesByHost.get(origin) ?? [])
+        ? this.#listEntriesOf(origin)
             .filter(({ network }) => network === name)
             .flatMap(listAddresses)
         : null;
@@ -189,7 +196,7 @@ export class NetworkDirectory {
    * Lists the containers whose hosts lack the grant for their network, or for one of their names.
    */
   listUngranted(): UngrantedContainer[] {
-    return [...this.#entriesByHost.values()].flat().flatMap((entry) => {
+    return this.#listAll().flatMap((entry) => {
       const { origin: host, network, address, names } = entry;
       if (address === null) return [];
       const subjects = this.#lacksNetworkGrant(entry)
@@ -202,15 +209,11 @@ export class NetworkDirectory {
   /** Lists the grants that this host's networks and containers would need if it were a worker. */
   listOwnSubjects(): string[] {
     const { localPeer, isProtectedName } = this.#deps;
-    return (this.#entriesByHost.get(localPeer) ?? []).flatMap(({ kind, network, names }) =>
+    return this.#ownEntries.value.flatMap(({ kind, network, names }) =>
       kind === 'open'
         ? names.filter((name) => isProtectedName(localPeer, name))
         : networkSubject(network),
     );
-  }
-
-  handleGrantsChanged(): void {
-    announce(this);
   }
 
   findByAddress(address: Ip): ListedNetworkEntry | null {
@@ -224,7 +227,7 @@ export class NetworkDirectory {
 
   report(): DockerNetworkReport[] {
     const networks = new Map<string, DockerNetworkReport>();
-    for (const entry of [...this.#entriesByHost.values()].flat()) {
+    for (const entry of this.#listAll()) {
       const { origin, network: name, kind, address, containerId: id, names } = entry;
       const subnet = formatCidr(entry.subnet);
       const isClosed = kind !== 'open';
@@ -241,55 +244,38 @@ export class NetworkDirectory {
     return [...networks.values()].sort((a, b) => (a.name < b.name ? -1 : 1));
   }
 
-  /** Replaces this host's entries. Only the records that change are sent. */
-  publish(entries: readonly NetworkEntry[]): void {
-    const records = encodeNetworkEntries(entries);
-    const ipv6Record = encodeIpv6Record(entries);
-    const isUnchanged =
-      equalBytes(Buffer.concat(records), Buffer.concat(this.#localRecords)) &&
-      equalBytes(ipv6Record, this.#localIpv6Record);
-    if (isUnchanged) return;
-    this.#localRecords = records;
-    this.#localIpv6Record = ipv6Record;
-    // Decoding gives this host the same sanitised text as its peers.
-    this.#store(
-      this.#deps.localPeer,
-      joinNetworkRecords([...records.map(decodeNetworkRecord), decodeIpv6Record(ipv6Record)]),
-    );
-    this.#publishChangedRecords();
-  }
-
-  #publishChangedRecords(): void {
+  /** Sends those of this host's records that have changed. */
+  publish(): void {
     const { localPeer, records } = this.#deps;
+    const { numbered, ipv6 } = this.#ownRecords.value;
+    for (const listener of this.#listeners) listener();
     const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.dockerNetworks);
     const empty = new Uint8Array(0);
     for (let number = 0; number <= IPV6_RECORD_NUMBER; number++) {
-      const content =
-        number === IPV6_RECORD_NUMBER
-          ? this.#localIpv6Record
-          : (this.#localRecords[number] ?? empty);
+      const content = number === IPV6_RECORD_NUMBER ? ipv6 : (numbered[number] ?? empty);
       const before = published.find((record) => record.number === number)?.content ?? empty;
       if (!equalBytes(content, before))
         records.publish(HOST_RECORD_TYPE.dockerNetworks, number, content);
     }
   }
 
-  #store(origin: PeerName, entries: readonly NetworkEntry[]): void {
-    const listed = entries.map((entry) => ({ ...entry, origin }));
-    if (listed.length === 0) this.#entriesByHost.delete(origin);
-    else this.#entriesByHost.set(origin, listed);
-    for (const listener of this.#listeners) listener();
+  #listEntriesOf(host: PeerName): readonly ListedNetworkEntry[] {
+    if (host === this.#deps.localPeer) return this.#ownEntries.value;
+    return this.#entriesByHost.get(host) ?? [];
+  }
+
+  /** Sorting makes the result independent of the order in which the records arrived. */
+  #listAll(): ListedNetworkEntry[] {
+    const hosts = [this.#deps.localPeer, ...this.#entriesByHost.keys()];
+    return hosts.sort((a, b) => a - b).flatMap((host) => this.#listEntriesOf(host));
   }
 
   /** Leaves out what other hosts have published without a grant. */
   #listCounted(): ListedNetworkEntry[] {
-    dependOn(this);
     const { localPeer } = this.#deps;
-    // Sorting makes the result independent of the order in which the records arrived.
-    const all = [...this.#entriesByHost]
-      .sort(([a], [b]) => a - b)
-      .flatMap(([, entries]) => entries)
-      .filter((entry) => entry.origin === localPeer || !this.#lacksNetworkGrant(entry));
+    const all = this.#listAll().filter(
+      (entry) => entry.origin === localPeer || !this.#lacksNetworkGrant(entry),
+    );
     // A worker could also add names to a closed network by calling it open.
     const closed = new Set(all.flatMap(({ kind, network }) => (kind === 'open' ? [] : network)));
     return all.filter(
@@ -319,6 +305,9 @@ export class NetworkDirectory {
     return owners.length > 0 && !isGranted(host, name) && !owners.some(mayReplicate);
   }
 }
+
+const withOrigin = (origin: PeerName, entries: readonly NetworkEntry[]): ListedNetworkEntry[] =>
+  entries.map((entry) => ({ ...entry, origin }));
 
 const listAddresses = ({ address, ipv6 }: NetworkEntry): Ip[] =>
   [address, ipv6?.address].flatMap((each) => each ?? []);

@@ -28,6 +28,7 @@ import { MTU_OPTION, MULTICAST_OPTION, parseNetworkOptions } from './network-man
 import type { NetworkCoordinator } from './networks/network-coordinator.ts';
 import type { PortBinder } from './networks/port-binder.ts';
 import type { PlacementGuard } from './placements/placement-guard.ts';
+import type { ResolverManager } from './resolver/resolver-manager.ts';
 import type { DockerEndpoint } from './state.ts';
 import { getContainerVethName } from './veth-manager.ts';
 
@@ -68,6 +69,7 @@ export class NetworkDriver {
   readonly #coordinator: NetworkCoordinator;
   readonly #binder: PortBinder;
   readonly #placementGuard: Pick<PlacementGuard, 'assertMayJoin' | 'isStandIn'>;
+  readonly #resolvers: ResolverManager;
   readonly #gateway: DualStackGateway;
 
   constructor(
@@ -76,12 +78,14 @@ export class NetworkDriver {
     coordinator: NetworkCoordinator,
     binder: PortBinder,
     placementGuard: Pick<PlacementGuard, 'assertMayJoin' | 'isStandIn'>,
+    resolvers: ResolverManager,
   ) {
     this.#context = context;
     this.#ipamDriver = ipamDriver;
     this.#coordinator = coordinator;
     this.#binder = binder;
     this.#placementGuard = placementGuard;
+    this.#resolvers = resolvers;
     this.#gateway = new DualStackGateway(context);
   }
 
@@ -225,6 +229,7 @@ export class NetworkDriver {
     // Docker publishes no ports through an internal network.
     const ports = networks.get(NetworkID)?.isInternal ? [] : toPublishedPorts(hostPorts);
     this.#updateEndpoint(EndpointID, { sandbox, hasMulticastRoute, ports });
+    this.#resolvers.catchUp();
     const route = { Destination: '224.0.0.0/4', RouteType: ROUTE_TYPE_CONNECTED, NextHop: '' };
     const lease = leases.findByEndpoint(EndpointID);
     if (lease?.ipv6 !== undefined && ports.length > 0) await this.#binder.waitUntilBound();

@@ -8,7 +8,7 @@ import { MIN_BRIDGE_MTU } from '../../host/bridge/bridge-plan.ts';
 import { DOCKER_PLUGIN_SOCKET_PATHS } from '../../lib/api/host-resource-names.ts';
 import type { HeldNetwork } from '../../lib/api/placement-endpoints.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
-import { createFactMap } from '../../lib/core/facts.ts';
+import { createFactMap, OwnedFact } from '../../lib/core/facts.ts';
 import { formatCidr, parseCidr } from '../../lib/core/ip.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
@@ -37,25 +37,24 @@ export class DockerNetworkManager {
   onDeleted: (id: string) => void = () => {};
   readonly #context: FeatureContext<DockerConfig>;
   readonly #engines: DockerEngineClient;
-  /** Called whenever the result of `list()` changes. */
-  readonly #onChange: () => void;
+  readonly #markDirty: () => void;
   /** Settings by network ID. The size is limited by the number of networks in the engines. */
   readonly #networks = createFactMap<string, DockerNetworkSettings>();
   /** The errors of the last `prepare`, by engine socket. */
-  #failures: ReadonlyMap<string, string> = new Map();
+  readonly #failures = new OwnedFact(new Map<string, string>());
 
   constructor(
     context: FeatureContext<DockerConfig>,
     engines: DockerEngineClient,
     stored: readonly (readonly [string, DockerNetworkSettings])[],
-    onChange: () => void,
+    markDirty: () => void,
   ) {
     this.#context = context;
     this.#engines = engines;
     for (const [id, settings] of stored) this.#networks.set(id, settings);
-    this.#onChange = onChange;
+    this.#markDirty = markDirty;
     context.env.health.watch(() =>
-      [...this.#failures].map(([socket, reason]) =>
+      [...this.#failures.value].map(([socket, reason]) =>
         OPERATION_FAILED.create(
           `Docker/network/${socket}`,
           `a Docker network is not available: ${reason}`,
@@ -72,7 +71,7 @@ export class DockerNetworkManager {
 
   /** Whether `prepare` has failed, and must be called again. */
   get needsRetry(): boolean {
-    return this.#failures.size > 0;
+    return this.#failures.value.size > 0;
   }
 
   list(): [string, DockerNetworkSettings][] {
@@ -85,11 +84,11 @@ export class DockerNetworkManager {
 
   set(id: string, settings: DockerNetworkSettings): void {
     this.#networks.set(id, settings);
-    this.#onChange();
+    this.#markDirty();
   }
 
   delete(id: string): void {
-    if (this.#networks.delete(id)) this.#onChange();
+    if (this.#networks.delete(id)) this.#markDirty();
     this.onDeleted(id);
   }
 
@@ -118,7 +117,7 @@ export class DockerNetworkManager {
         failures.set(socket, errorText(error));
       }
     }
-    this.#failures = failures;
+    this.#failures.value = failures;
   }
 
   /**

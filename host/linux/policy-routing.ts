@@ -320,30 +320,27 @@ const routeKey = ({ destination, interfaceIndex, gateway, source }: KernelRouteE
   `${formatCidr(destination)} ${interfaceIndex} ${gateway} ${source}`;
 
 /**
- * Replaces the routes to local containers. They apply only to new outgoing connections and to the
+ * Returns the routes to local containers. They apply only to new outgoing connections and to the
  * host's overlay address, so the host forwards nothing along them.
  */
-export const syncContainerRoutes = (
-  netns: NetnsHandle,
-  bridge: string,
-  address: Ip | undefined,
+export function buildContainerRoutes(
+  interfaceIndex: number,
+  address: Ip,
   destinations: readonly Cidr[],
-): boolean =>
-  withNetlink(netns, (netlink) => {
-    const table = CONTAINER_ROUTING_TABLE;
-    const priority = EARLY_PRIORITIES.containers;
-    const interfaceIndex = netlink.link(bridge).index;
-    const sources = address === undefined ? [] : [NO_SOURCE, { address, prefixLength: 32 }];
-    return syncPolicyRouting(netlink, {
-      purpose: 'containers',
-      families: [4],
-      routes: {
-        [table]: destinations.map((destination) => ({
-          destination,
-          interfaceIndex,
-          gateway: null,
-        })),
-      },
-      rules: sources.map((source) => createRoutingRule(4, { priority, table, source })),
-    });
-  });
+): PolicyRoutingSpec {
+  const table = CONTAINER_ROUTING_TABLE;
+  const priority = EARLY_PRIORITIES.containers;
+  const sources = [NO_SOURCE, { address, prefixLength: 32 }];
+  return {
+    purpose: 'containers',
+    families: [4],
+    routes: {
+      [table]: destinations.map((destination) => ({
+        destination,
+        interfaceIndex,
+        gateway: null,
+      })),
+    },
+    rules: sources.map((source) => createRoutingRule(4, { priority, table, source })),
+  };
+}

@@ -22,7 +22,11 @@ import type { HostFacts } from '../facts.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
-import { moveEarlyRules, syncContainerRoutes } from '../linux/policy-routing.ts';
+import {
+  buildContainerRoutes,
+  moveEarlyRules,
+  type PolicyRoutingSpec,
+} from '../linux/policy-routing.ts';
 import type { AddressConflictChecker, ExposedAddressManager } from './exposed-address-manager.ts';
 import {
   describeAddressConflicts,
@@ -116,19 +120,19 @@ export class HostRouteManager {
   }
 
   /**
-   * Routes this host's own connections to these addresses over the bridge. A container on a fixed
-   * subnet may have any address, so those of peers and of the host's other networks are left out.
-   * Returns the addresses that have a route.
+   * Plans the routes for this host's own connections to these addresses, or returns null if it
+   * cannot. A container on a fixed subnet may have any address, so those of peers and of the host's
+   * other networks are left out.
    */
-  setContainerRoutes(source: Ip | undefined, addresses: readonly Ip[]): Ip[] {
-    if (this.#isStopped || this.#hasTooManyRoutes) return [];
+  planContainerRoutes(source: Ip, addresses: readonly Ip[]): PolicyRoutingSpec | null {
+    if (this.#isStopped || this.#hasTooManyRoutes) return null;
     const foreign = [...this.#nonOverlayRoutes(), ...this.#vpnRoutes()];
     const destinations = addresses
       .filter((address) => !this.neighbours.includes(address))
       .map(toHostCidr)
       .filter((cidr) => describeAddressConflicts(cidr, foreign).length === 0);
-    syncContainerRoutes(this.#context.netns.host, this.#bridge, source, destinations);
-    return destinations.map(({ address }) => address);
+    const bridge = withNetlink(this.#context.netns.host, (it) => it.findLink(this.#bridge));
+    return bridge && buildContainerRoutes(bridge.index, source, destinations);
   }
 
   /** Whether the last attempt to install the routing rules has failed. */

@@ -11,6 +11,7 @@
  */
 
 import { errorText } from '../../../lib/core/errors.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
 import { fixByCommand, type Problem } from '../../../lib/core/problem.ts';
 import { sh } from '../../../lib/core/shell.ts';
 import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
@@ -28,12 +29,12 @@ const WAIT_MOUNT_POINT = '/w';
 const VARIABLE = 'WEAVE_CIDR=';
 
 export class LegacyContainers {
-  readonly #context: DockerContext;
   /**
-   * Whether the containers must be listed again because a Docker inspect request failed. The
-   * failure may have hidden a container that is waiting to be attached.
+   * Whether the containers must be listed again. A failed request may have hidden one that is
+   * waiting to be attached, and no event reports a change of the router's restart policy.
    */
-  #needsScan = false;
+  readonly needsScan = new OwnedFact(false);
+  readonly #context: DockerContext;
   /** The Weave Net 2 router that Docker is set to restart, as of the last scan. */
   #router: DockerContainerConfig | null = null;
 
@@ -44,7 +45,7 @@ export class LegacyContainers {
 
   /** Finds the router container, and the containers that are waiting to be attached. */
   async scan(): Promise<void> {
-    this.#needsScan = false;
+    this.needsScan.value = false;
     try {
       const found = await this.#context.engines.findByEntryPoint([
         WAIT_ENTRY_POINT,
@@ -53,15 +54,11 @@ export class LegacyContainers {
       this.#router =
         found.find((each) => each.entryPoint === ROUTER_ENTRY_POINT && each.hasRestartPolicy) ??
         null;
+      this.needsScan.value ||= this.#router !== null;
       for (const container of found) this.#attachIfNew(container);
     } catch (error) {
       this.#scanLater(error);
     }
-  }
-
-  /** Call this periodically, because no event reports a change of a container's restart policy. */
-  async scanIfNeeded(): Promise<void> {
-    if (this.#needsScan || this.#router !== null) await this.scan();
   }
 
   async handleStarted(id: string): Promise<void> {
@@ -78,7 +75,7 @@ export class LegacyContainers {
   }
 
   #scanLater(error: unknown): void {
-    this.#needsScan = true;
+    this.needsScan.value = true;
     this.#context.env.log.warn('failed to inspect Docker containers; retrying', {
       error: errorText(error),
     });

@@ -9,15 +9,15 @@
 import { release } from 'node:os';
 import { setTimeout as delay } from 'node:timers/promises';
 import { toReverseLookupName } from '../../../dns/record-data.ts';
-import type { BootProtection } from '../../../host/boot/boot-rules.ts';
 import { TABLES } from '../../../host/firewall/layout.ts';
 import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
-import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
-import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import { type KernelPlan, lastAppliedPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import { parseComposeProject } from '../../../lib/core/compose-labels.ts';
 import { isWithinDomain, stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { formatGrantCommand, networkSubject } from '../../../lib/core/grant.ts';
 import {
   type Cidr,
@@ -29,7 +29,13 @@ import {
 } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
-import { type DockerContext, getNetworkKind, isOpen } from '../context.ts';
+import {
+  type DockerContext,
+  follow,
+  getNetworkKind,
+  isOpen,
+  listWatchedEngines,
+} from '../context.ts';
 import { type DockerLease, listLeasedCidrs } from '../leases.ts';
 import { createNoSubnetError, createSubnetTakenError } from '../network-advice.ts';
 import { explainConflict, findConflicts, findOverlapping } from '../network-conflicts.ts';
@@ -47,66 +53,76 @@ const HAS_ZERO_BROADCAST = /^5\.([0-9]|1[0-3])\./.test(release());
 const listSubnets = (lease: DockerLease): Cidr[] => listLeasedCidrs(lease).map(networkOf);
 
 export class NetworkCoordinator {
-  /** The addresses on closed networks that this host can connect to. */
-  routedAddresses: readonly string[] = [];
   readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
-  readonly #plan: FormerPlan<KernelPlan>;
+  readonly #isolation: ReconciledPlan<KernelPlan>;
+  readonly #routes: ReconciledPlan<KernelPlan>;
   /** Whether the previous router left tables, perhaps for networks on other hosts. */
   readonly #hasInheritedTables: boolean;
-  readonly #protectAtBoot: (protection: BootProtection) => void;
   /** Whether a new container needs its rules before the other hosts' records have arrived. */
-  #isUrgent = false;
+  readonly #isUrgent = new OwnedFact(false);
+  readonly #hostAccess = derive(() => this.#findHostAccess());
   /** The result of the last `checkBridges`. */
-  #bridgeConflicts: Problem[] = [];
+  readonly #bridgeConflicts = new OwnedFact<readonly Problem[]>([]);
 
   constructor(context: DockerContext) {
-    const { members, names } = context;
+    const { names, host, scope } = context;
     this.#context = context;
-    this.#protectAtBoot = context.host.bootProtector.register('Docker networks');
     this.directory = new NetworkDirectory({
       localPeer: context.localPeer,
       derivedRange: context.hostDeps.ipv6Mapping.range,
       records: context.mesh.records,
-      onRemoteChange: () => this.#plan.update(),
-      isGranted: (host, subject) => this.#isGranted(host, subject),
+      listOwnEntries: () => this.#listLocalEntries(),
+      isGranted: (peer, subject) => this.#isGranted(peer, subject),
       isProtectedName: (origin, name) => {
         if (names === null || isWithinDomain(`${name}.`, names.domain)) return false;
         const entry = { hostname: `${name}.${names.domain}`, origin, containerId: '' };
         // A name with a dot may be that of a site on the Internet.
         return name.includes('.') || names.table.guard?.lacksGrant(entry) === true;
       },
-      listDnsNames: (host, data) =>
+      listDnsNames: (peer, data) =>
         names === null
           ? []
           : [...names.table.lookUpReverse(toReverseLookupName({ type: 'A', data }))]
-              .filter(({ origin }) => origin === host)
+              .filter(({ origin }) => origin === peer)
               .map(({ hostname }) => stripDnsDomain(hostname, names.domain)),
     });
-    members?.subscribe(() => {
-      this.directory.handleGrantsChanged();
-      this.#plan.update();
-    });
-    this.#plan = addFormerPlanner<KernelPlan>(context, context.scope, {
+    follow(context, 'the records of Docker networks', () => this.directory.publish());
+    // The boot rules do not wait for the plan, because some kernels reject it.
+    const protectAtBoot = host.bootProtector.register('Docker networks');
+    follow(context, 'the boot rules of Docker networks', () =>
+      protectAtBoot({ networks: this.#listLocalSubnets() }),
+    ).catchUp();
+    this.#isolation = host.reconciler.add<KernelPlan>(scope, {
       name: 'firewall/Docker',
       what: 'the rules that close Docker networks to each other',
       tables: TABLES.dockerNetworks,
-      follows: 'paths',
-      isReady: (hasTables) => !hasTables || this.#isUrgent || context.hasWaitedForPeers(),
-      watch: () => this.#needsTables() && [this.#mayLackClaims, this.#listBlocked()],
-      plan: () => ({ tables: this.#needsTables() ? this.#buildTables() : [] }),
+      plan: () => ({
+        tables: this.#needsTables() ? this.#buildTables() : [],
+        isProvisional: this.#isAwaitingPeers,
+      }),
+    });
+    this.#routes = host.reconciler.add<KernelPlan>(scope, {
+      name: 'routes/Docker',
+      what: "this host's routes to its Docker containers",
+      routing: 'containers',
+      plan: () => {
+        // A peer's underlay address gets no route, so the peers must be known first.
+        if (this.#isAwaitingPeers) return null;
+        const access = this.#hostAccess.value;
+        if (access === null) return {};
+        return { routing: host.routes.planContainerRoutes(access.host, access.containers) };
+      },
     });
     context.env.health.watch(() => [
       ...this.#explainConflicts(),
       ...this.#explainDuplicates(),
-      ...this.#bridgeConflicts,
+      ...this.#bridgeConflicts.value,
     ]);
-    const { state } = this.#plan;
+    const { state } = this.#isolation;
     this.#hasInheritedTables = state.kind === 'inherited' && state.hasTables;
-    this.handleLocalChange();
-    this.directory.start();
     this.#provideFacts();
-    context.names?.server.avoid((ip) => {
+    names?.server.avoid((ip) => {
       const entry = this.directory.findByAddress(ip);
       return entry !== null && (entry.kind === 'automatic' || isIpv6(ip));
     });
@@ -142,15 +158,23 @@ export class NetworkCoordinator {
     });
   }
 
-  /** Call this when a lease or a network's settings have changed. */
-  handleLocalChange(): void {
-    const entries = this.#listLocalEntries();
+  /** The addresses on closed networks that this host can connect to. */
+  get routedAddresses(): string[] {
+    const tables = Object.values(lastAppliedPlan(this.#routes.state)?.routing?.routes ?? {});
+    return tables.flat().map(({ destination }) => destination.address);
+  }
+
+  #listLocalSubnets(): Cidr[] {
     // A stopped container has only a lease, and a network without containers has only an entry.
     const leased = this.#context.leases.list().map(({ cidr }) => cidr);
-    const subnets = formatUniqueSubnets([...leased, ...entries.map(({ subnet }) => subnet)]);
-    this.#protectAtBoot({ networks: subnets.sort().map(parseCidr) });
-    this.directory.publish(entries);
-    this.#plan.update();
+    const listed = this.#listLocalEntries().map(({ subnet }) => subnet);
+    return formatUniqueSubnets([...leased, ...listed])
+      .sort()
+      .map(parseCidr);
+  }
+
+  get #isAwaitingPeers(): boolean {
+    return !this.#isUrgent.value && !this.#context.hasWaitedForPeers();
   }
 
   get #ipv4Claims(): SubnetClaim[] {
@@ -170,15 +194,18 @@ export class NetworkCoordinator {
     );
   }
 
-  /** Routes the host to its containers. Call this every few seconds, to follow its address. */
-  updateHostAccess(): void {
-    if (this.routedAddresses.length === 0 && !this.#hasInheritedTables && !this.#needsTables())
-      return;
-    const access = this.#findHostAccess();
-    this.routedAddresses = this.#context.host.routes.setContainerRoutes(
-      access?.host,
-      access?.containers ?? [],
-    );
+  get needsBridgeCheck(): boolean {
+    const mayConflict =
+      listWatchedEngines(this.#context).length > 0 && this.#listRemoteClaims().length > 0;
+    return mayConflict || this.#bridgeConflicts.value.length > 0;
+  }
+
+  /** Lists the networks that have containers on reachable hosts, but none on this one. */
+  #listRemoteClaims(): SubnetClaim[] {
+    const { localPeer, mesh } = this.#context;
+    const used = this.directory.claims.filter(({ isInUse }) => isInUse);
+    const own = used.filter(({ origin }) => origin === localPeer).map(({ network }) => network);
+    return used.filter(({ origin, network }) => !own.includes(network) && mesh.findPeer(origin));
   }
 
   /**
@@ -188,10 +215,8 @@ export class NetworkCoordinator {
    * periodically, because the plugin is not notified.
    */
   async checkBridges(): Promise<void> {
-    const { engines, mesh } = this.#context;
-    const used = this.directory.claims.filter(
-      ({ isInUse, origin }) => isInUse && mesh.findPeer(origin),
-    );
+    const { engines } = this.#context;
+    const used = this.#listRemoteClaims();
     const problems: Problem[] = [];
     for (const socket of used.length > 0 ? await engines.responsiveSockets() : []) {
       for (const { Name, Driver, Labels } of await engines.networks(socket)) {
@@ -209,7 +234,7 @@ export class NetworkCoordinator {
         );
       }
     }
-    this.#bridgeConflicts = problems;
+    this.#bridgeConflicts.value = problems;
   }
 
   /**
@@ -311,14 +336,9 @@ export class NetworkCoordinator {
    */
   async waitUntilIsolated(): Promise<void> {
     if (!this.#needsTables()) return;
-    try {
-      this.updateHostAccess();
-    } catch {
-      // The container works without the host's route. The periodic call reports the error.
-    }
-    this.#isUrgent = true;
-    this.#plan.update();
-    await this.#plan.commit();
+    this.#isUrgent.value = true;
+    // The container works without the host's route, whose plan reports its own failure.
+    await Promise.all([this.#isolation.commit(), this.#routes.settle().catch(() => {})]);
   }
 
   #isGranted(host: PeerName, subject: string): boolean {
@@ -357,22 +377,12 @@ export class NetworkCoordinator {
     return [...reserved, ...endpoints.sort(byAddress)];
   }
 
-  #findConflicts() {
-    const { localPeer, mesh } = this.#context;
-    return findConflicts(
-      this.directory.claims,
-      localPeer,
-      (host) => mesh.findPeer(host) !== undefined,
-    );
-  }
-
-  #listBlocked() {
-    return this.#findConflicts().filter(({ kind }) => kind === 'blocked');
-  }
-
   #buildTables(): NftTableSpec[] {
-    const { leases, networks } = this.#context;
-    const blocked = this.#listBlocked();
+    const { leases, networks, localPeer } = this.#context;
+    // Whether a subnet is blocked does not depend on which hosts are reachable.
+    const blocked = findConflicts(this.directory.claims, localPeer, () => false).filter(
+      ({ kind }) => kind === 'blocked',
+    );
     const ports = leases.list().flatMap((lease) => {
       const { cidr, ipv6, endpoint } = lease;
       if (endpoint === null) return [];
@@ -386,7 +396,7 @@ export class NetworkCoordinator {
       const kind = getNetworkKind(this.#context, lease);
       return [{ name, network, kind, cidr, ipv6, isBlocked }];
     });
-    const access = this.#findHostAccess();
+    const access = this.#hostAccess.value;
     return [
       buildIsolationTable(ports, this.directory.claims, access, this.#mayLackClaims),
       buildHostAccessTable(access),
@@ -397,20 +407,24 @@ export class NetworkCoordinator {
   #findHostAccess(): HostAccess | null {
     if (HAS_ZERO_BROADCAST) return null;
     const { hostDeps, config, leases } = this.#context;
+    const closed = leases
+      .list()
+      .filter((lease) => lease.endpoint !== null && !isOpen(this.#context, lease));
+    if (closed.length === 0) return null;
     const addresses = hostDeps.ip.link(hostDeps.netns.host, config.bridge)?.addresses ?? [];
     // The kernel chooses the first address as the source.
     const host = addresses.find(({ address }) => !isIpv6(address))?.address;
-    const containers = leases
-      .list()
-      .filter((lease) => lease.endpoint !== null && !isOpen(this.#context, lease))
+    const containers = closed
       .filter(({ cidr }) => !addresses.some(({ address }) => cidrContains(cidr, address)))
-      .map(({ cidr }) => cidr.address);
+      .map(({ cidr }) => cidr.address)
+      .sort();
     return host === undefined || containers.length === 0 ? null : { host, containers };
   }
 
   #explainConflicts(): Problem[] {
-    const { leases, networks } = this.#context;
-    return this.#findConflicts().map((conflict) => {
+    const { leases, networks, localPeer, mesh } = this.#context;
+    const isReachable = (host: PeerName): boolean => mesh.findPeer(host) !== undefined;
+    return findConflicts(this.directory.claims, localPeer, isReachable).map((conflict) => {
       const containers = leases
         .list()
         .filter(

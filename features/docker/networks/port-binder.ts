@@ -11,10 +11,11 @@ import { TABLES } from '../../../host/firewall/layout.ts';
 import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
 import { DOCKER_VETH_NAME_PREFIXES } from '../../../host/linux/interface-names.ts';
 import type { LinkState } from '../../../host/linux/link-state.ts';
-import { addFormerPlanner, type FormerPlan } from '../../../host/reconciler/former-planner.ts';
 import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.ts';
 import { errorText, WeaveError } from '../../../lib/core/errors.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.ts';
 import { parseMac } from '../../../lib/core/mac.ts';
@@ -47,6 +48,7 @@ type GatewayBinding = PortAddresses & Pick<GatewayEndpoint, 'siblings'>;
 
 /** Polling is fast while containers start, to bind a port before its program runs. */
 const FAST_POLL = { intervalMs: 20, durationMs: 5000 };
+const RETRY_INTERVAL_MS = 1000;
 /** How long a new endpoint waits for the engine, which may itself be waiting for the plugin. */
 const ENGINE_WAIT_MS = 1000;
 /** How long a port may remain unidentified before that is reported. */
@@ -54,20 +56,22 @@ const MAX_UNIDENTIFIED_MS = 30_000;
 
 export class PortBinder {
   readonly #context: DockerContext;
-  readonly #plan: FormerPlan<KernelPlan>;
-  #gateway: GatewayBridge<GatewayBinding> = {
+  readonly #plan: ReconciledPlan<KernelPlan>;
+  readonly #gateway = new OwnedFact<GatewayBridge<GatewayBinding>>({
     name: DOCKER_GATEWAY_BRIDGE,
     address: null,
     ports: [],
     bindings: new Map(),
     foreign: [],
-  };
+  });
   /** Without containers there are no rules, so that a swarm does not depend on the router. */
   #hasContainers = false;
   /** Whether the rules may be in the kernel. The first ones wait until the engine has answered. */
-  #isEnforcing = false;
+  readonly #isEnforcing = new OwnedFact(false);
   /** Whether the engine has answered, or is not needed, so that the previous rules can go. */
-  #isReady = false;
+  readonly #isReady = new OwnedFact(false);
+  /** A provisional plan would make requests wait for an engine that may never answer. */
+  readonly #keepsInheritedTables = derive(() => !this.#isReady.value && this.#hasInheritedTables);
   /** The change count of the host's interfaces at the last poll, or null unless the binder runs. */
   #seenChanges: number | null = null;
   /** The time since which `#gateway` has been incomplete, or null if every port is identified. */
@@ -81,17 +85,17 @@ export class PortBinder {
 
   constructor(context: DockerContext) {
     this.#context = context;
-    this.#plan = addFormerPlanner<KernelPlan>(context, context.scope, {
+    this.#plan = context.host.reconciler.add<KernelPlan>(context.scope, {
       name: 'firewall/Docker ports',
       what: "the rules that stop Docker containers from using each other's addresses",
       tables: TABLES.dockerPorts,
-      follows: 'paths',
-      isReady: (hasTables) => !hasTables || this.#isReady,
-      plan: () => ({ tables: this.#hasContainers && this.#isEnforcing ? this.#compile() : [] }),
+      plan: () =>
+        this.#keepsInheritedTables.value
+          ? null
+          : { tables: this.#isEnforcing.value ? this.#compile() : [] },
     });
-    const { state } = this.#plan;
-    this.#isEnforcing = state.kind === 'inherited' && state.hasTables;
-    if (this.#isEnforcing) this.#readLinks();
+    this.#isEnforcing.value = this.#hasInheritedTables;
+    if (this.#isEnforcing.value) this.#readLinks();
     context.env.health.watch(() => (this.#plan.problem === null ? this.#findProblem() : null));
   }
 
@@ -107,9 +111,9 @@ export class PortBinder {
     void this.poll();
   }
 
-  /** Call this when a lease has changed, because it may have other published ports. */
-  handleLeasesChanged(): void {
-    if (this.#isEnforcing && this.#isReady) this.#plan.update();
+  get #hasInheritedTables(): boolean {
+    const { state } = this.#plan;
+    return state.kind === 'inherited' && state.hasTables;
   }
 
   /**
@@ -117,7 +121,7 @@ export class PortBinder {
    * @throws {WeaveError} `nft-failed`
    */
   async waitUntilBound(): Promise<void> {
-    const isFirst = !this.#hasContainers || !this.#isReady;
+    const isFirst = !this.#hasContainers || !this.#isReady.value;
     const refresh = this.poll();
     // The first rules would cut off the running containers that they do not list.
     if (isFirst) await waitAtMost(refresh, ENGINE_WAIT_MS);
@@ -125,7 +129,7 @@ export class PortBinder {
     await this.#enforce();
   }
 
-  /** Identifies the gateway bridge's new ports. Call this every second, to retry after a failure. */
+  /** Identifies the gateway bridge's new ports, and repeats that until all are identified. */
   async poll(): Promise<void> {
     if (this.#seenChanges === null) return;
     if (this.#pendingRefresh !== null) return await this.#pendingRefresh;
@@ -145,38 +149,38 @@ export class PortBinder {
       this.#pendingRefresh = null;
     }
     clearTimeout(this.#timer);
-    const isPending = this.#incompleteSinceMs !== null && nowMs < this.#fastPollEndMs;
-    if (isPending || monitor.changeCount('interfaces') !== changes)
-      this.#timer = setTimeout(() => void this.poll(), FAST_POLL.intervalMs).unref();
+    const hasChanged = monitor.changeCount('interfaces') !== changes;
+    if (!hasChanged && this.#incompleteSinceMs === null) return;
+    const isFast = hasChanged || nowMs < this.#fastPollEndMs;
+    const delayMs = isFast ? FAST_POLL.intervalMs : RETRY_INTERVAL_MS;
+    this.#timer = setTimeout(() => void this.poll(), delayMs).unref();
   }
 
   async #refresh(): Promise<void> {
-    const hadContainers = this.#hasContainers;
     // Reading the links first ensures that a new port is not matched with a deleted endpoint.
     let links = this.#readLinks();
-    if (hadContainers) this.#plan.update();
-    const { address, ports } = this.#gateway;
+    const { address, ports } = this.#gateway.value;
     if (!this.#hasContainers || (address !== null && `${ports}` === this.#identifiedPorts)) {
       this.#incompleteSinceMs = null;
-      this.#isReady = true;
+      this.#isReady.value = true;
       return;
     }
     if (address !== null && this.#isAwaitingMove(links)) return;
     this.#identifiedPorts = null;
     const { name, endpoints } = await this.#inspectGateway();
-    if (name !== this.#gateway.name) {
-      this.#gateway = { ...this.#gateway, name };
+    if (name !== this.#gateway.value.name) {
+      this.#gateway.value = { ...this.#gateway.value, name };
       links = this.#readLinks();
     }
     const added = matchPorts(endpoints, links, name).filter(
-      ([port]) => !this.#gateway.bindings.has(port),
+      ([port]) => !this.#gateway.value.bindings.has(port),
     );
-    const bindings = new Map([...this.#gateway.bindings, ...added]);
+    const bindings = new Map([...this.#gateway.value.bindings, ...added]);
     const boundMacs = new Set([...bindings.values()].map(({ mac }) => mac));
     const foreign = endpoints
       .filter(({ siblings, addresses }) => siblings.length === 0 && !boundMacs.has(addresses.mac))
       .map(({ addresses }) => addresses);
-    this.#gateway = { ...this.#gateway, bindings, foreign };
+    this.#gateway.value = { ...this.#gateway.value, bindings, foreign };
     await this.#enforce();
     for (const [port, { ipv4 }] of added) this.#repeatArp(port, ipv4);
     this.#lastError = null;
@@ -192,13 +196,15 @@ export class PortBinder {
   #isAwaitingMove(links: readonly LinkState[]): boolean {
     if (this.#context.env.clock.nowMs() >= this.#fastPollEndMs) return false;
     const moved = new Set(links.filter(isMoved).map(({ name }) => name));
-    return `${this.#gateway.ports.filter((port) => moved.has(port))}` === this.#identifiedPorts;
+    return (
+      `${this.#gateway.value.ports.filter((port) => moved.has(port))}` === this.#identifiedPorts
+    );
   }
 
   /** Updates what the kernel knows of the gateway bridge, and returns the host's interfaces. */
   #readLinks(): LinkState[] {
     const { ip, netns } = this.#context.hostDeps;
-    const { name } = this.#gateway;
+    const { name } = this.#gateway.value;
     const links = ip.links(netns.host);
     const bridge = links.find((link) => link.name === name);
     const address = bridge?.addresses.find((cidr) => !isIpv6(cidr.address)) ?? null;
@@ -206,14 +212,16 @@ export class PortBinder {
       .filter(({ master, kind }) => master === name && kind === 'veth')
       .map((link) => link.name);
     // A binding lasts as long as its port, even if the container deletes its other interfaces.
-    const bindings = new Map([...this.#gateway.bindings].filter(([port]) => ports.includes(port)));
-    this.#gateway = { ...this.#gateway, address, ports, bindings };
+    const bindings = new Map(
+      [...this.#gateway.value.bindings].filter(([port]) => ports.includes(port)),
+    );
+    this.#gateway.value = { ...this.#gateway.value, address, ports, bindings };
     this.#hasContainers =
       bindings.size > 0 ||
       links.some((link) =>
         DOCKER_VETH_NAME_PREFIXES.some((prefix) => link.name.startsWith(prefix)),
       );
-    this.#isEnforcing &&= this.#hasContainers;
+    this.#isEnforcing.value &&= this.#hasContainers;
     // The bridge would otherwise learn from link-local frames, which skip the rules.
     if (this.#hasContainers && bridge?.isRestricted === false)
       ip.change(netns.host, [{ setBridge: name, isRestricted: true }]);
@@ -268,9 +276,8 @@ export class PortBinder {
   }
 
   async #enforce(): Promise<void> {
-    this.#isEnforcing = true;
-    this.#isReady = true;
-    this.#plan.update();
+    this.#isEnforcing.value = this.#hasContainers;
+    this.#isReady.value = true;
     await this.#plan.commit();
   }
 
@@ -285,12 +292,12 @@ export class PortBinder {
       const addresses = { mac: parseMac(endpoint.mac), ipv4: cidr.address, ipv6 };
       endpoints.set(getEndpointHostVethName(endpoint.id), addresses);
     }
-    return buildBindingTables(endpoints, this.#gateway, this.#listProxyRules());
+    return buildBindingTables(endpoints, this.#gateway.value, this.#listProxyRules());
   }
 
   /** Covers the containers that have IPv6 on a network, or only on the gateway bridge. */
   #listProxyRules(): string[] {
-    const { name, bindings } = this.#gateway;
+    const { name, bindings } = this.#gateway.value;
     const leases = this.#context.leases.list();
     const sandboxes = new Set(leases.map(({ ipv6, endpoint }) => ipv6 && endpoint?.sandbox));
     const onGateway = new Set(
@@ -309,7 +316,7 @@ export class PortBinder {
    * releases its queued packets.
    */
   #repeatArp(port: string, target: Ip): void {
-    const { name, address } = this.#gateway;
+    const { name, address } = this.#gateway.value;
     if (address === null) return;
     const frame = new Uint8Array(ARP_FRAME_BYTES);
     try {
@@ -330,7 +337,7 @@ export class PortBinder {
 
   #findProblem(): Problem | null {
     const waitedMs = this.#context.env.clock.nowMs() - (this.#incompleteSinceMs ?? Infinity);
-    const { name, ports, bindings, foreign } = this.#gateway;
+    const { name, ports, bindings, foreign } = this.#gateway.value;
     if (waitedMs < MAX_UNIDENTIFIED_MS || ports.length <= bindings.size + foreign.length)
       return null;
     const reason =

@@ -3,6 +3,7 @@
  * decides. Without one, as in a network without a password, the one that this host applied does.
  * No placement binds a host that the network has removed.
  */
+
 import type {
   AppliedPlacement,
   HeldNetwork,
@@ -11,6 +12,7 @@ import type {
 } from '../../../lib/api/placement-endpoints.ts';
 import type { ComposeReplica } from '../../../lib/core/compose-labels.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
+import { derive } from '../../../lib/core/facts.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
 import { isRevokedStatus } from '../../../lib/health/connection-problems.ts';
@@ -24,32 +26,31 @@ export class PlacementBook {
   readonly directory: ProjectDirectory;
   readonly #context: DockerContext;
   readonly #applied: Map<string, AppliedPlacement>;
-  #cachedSigned: ReadonlyMap<string, ServicesByHost> | null = null;
+  /** What the network has decided. A removed host receives no further placement. */
+  readonly decided = derive(() => {
+    const { members } = this.#context;
+    const isRevoked = isRevokedStatus(members?.status);
+    const signed = members === null || isRevoked ? null : readSignedPlacements(members);
+    return { isRevoked, signed: signed ?? new Map<string, ServicesByHost>() };
+  });
 
   constructor(context: DockerContext) {
     this.#context = context;
     this.directory = new ProjectDirectory(context.localPeer, context.mesh.records);
     this.#applied = new Map(context.saved.loaded.placements);
     context.saved.registerProvider('placements', () => [...this.#applied]);
-    context.members?.subscribe(() => {
-      this.#cachedSigned = null;
-    });
   }
 
   get applied(): ReadonlyMap<string, AppliedPlacement> {
     return this.#applied;
   }
 
-  /** Whether the network has removed this host, which then receives no further placement. */
   get isRevoked(): boolean {
-    return isRevokedStatus(this.#context.members?.status);
+    return this.decided.value.isRevoked;
   }
 
   get signed(): ReadonlyMap<string, ServicesByHost> {
-    const { members } = this.#context;
-    if (members === null || this.isRevoked) return new Map();
-    this.#cachedSigned ??= readSignedPlacements(members);
-    return this.#cachedSigned;
+    return this.decided.value.signed;
   }
 
   get projects(): string[] {

@@ -2,11 +2,13 @@
  * Keeps a Compose service from running here if it is placed on another host. It only reports any
  * other container. See "Placements" in ../README.md.
  */
+
 import { IDLE_SETTINGS, SETTINGS_LABEL } from '../../../lib/api/placement-endpoints.ts';
 import { parseComposeProject } from '../../../lib/core/compose-labels.ts';
 import { errorFields, RequestError } from '../../../lib/core/errors.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
 import { singleFlight } from '../../../lib/core/io/waiting.ts';
-import { type DockerContext, isWatched } from '../context.ts';
+import { type DockerContext, isWatched, listWatchedEngines } from '../context.ts';
 import { deferStart } from '../deferred-starts.ts';
 import type { ListedContainer } from '../engine-client.ts';
 import { toPublishedName } from '../network-entry.ts';
@@ -25,10 +27,15 @@ export class PlacementGuard {
   /** Reads the engines' state. Call this when a container or a placement has changed. */
   readonly scan = singleFlight(() =>
     this.#scan().catch((error: unknown) => {
-      this.#hasFailed = true;
+      this.needsRescan.value = true;
       this.#logFailure(error);
     }),
   );
+  /**
+   * Whether the last scan has failed or found a problem. The plugin is not told when a bridge is
+   * removed, and the engine may list a container as running just after it has reported its death.
+   */
+  readonly needsRescan = new OwnedFact(false);
   readonly restartPolicies: RestartPolicies;
   readonly #context: DockerContext;
   readonly #book: PlacementBook;
@@ -37,7 +44,6 @@ export class PlacementGuard {
   /** The engines' containers and Compose's networks, as of the last scan. */
   #containers: readonly ListedContainer[] = [];
   #networks: readonly ComposeNetwork[] = [];
-  #hasFailed = false;
 
   constructor(context: DockerContext, book: PlacementBook) {
     this.#context = context;
@@ -76,7 +82,7 @@ export class PlacementGuard {
     if (this.#book.isEmpty) return;
     const { engines, leases } = this.#context;
     this.#assertAnswerable(leases.findByEndpoint(endpointId)?.container ?? null);
-    for (const socket of this.#listWatchedEngines()) {
+    for (const socket of listWatchedEngines(this.#context)) {
       const endpoints = Object.values((await engines.network(socket, networkId))?.Containers ?? {});
       const name = endpoints.find((each) => each.EndpointID === endpointId)?.Name;
       if (name !== undefined) await this.assertMayStart(name);
@@ -123,14 +129,6 @@ export class PlacementGuard {
     await this.scan();
   }
 
-  /**
-   * Call this periodically. The plugin is not told when a bridge is removed, and the engine may
-   * list a container as running just after it has reported its death.
-   */
-  async recheck(): Promise<void> {
-    if (this.#hasFailed || this.#findLocalProblems().length > 0) await this.scan();
-  }
-
   /** Withdraws the reports of a project's blocked containers. */
   clearBlocked(project: string): void {
     for (const { id, replica } of this.#containers) {
@@ -140,7 +138,7 @@ export class PlacementGuard {
 
   async #findMisplaced(key: 'id' | 'name', value: string): Promise<JudgedContainer[]> {
     const found: JudgedContainer[] = [];
-    for (const socket of this.#listWatchedEngines()) {
+    for (const socket of listWatchedEngines(this.#context)) {
       const similar = await this.#context.engines.listContainers(socket, { [key]: [value] });
       const suspects = similar.filter(
         (each) => each[key] === value && each.replica && this.#book.isPlacedElsewhere(each.replica),
@@ -175,9 +173,8 @@ export class PlacementGuard {
 
   async #scan(): Promise<void> {
     const { engines, scope } = this.#context;
-    this.#hasFailed = false;
     const isIdle = (this.#book.isEmpty && this.restartPolicies.isEmpty) || scope.isStopping;
-    const sockets = isIdle ? [] : this.#listWatchedEngines();
+    const sockets = isIdle ? [] : listWatchedEngines(this.#context);
     const containers = await Promise.all(sockets.map((socket) => engines.listContainers(socket)));
     const networks = await Promise.all(sockets.map((socket) => this.#listNetworks(socket)));
     this.#containers = containers.flat();
@@ -187,6 +184,7 @@ export class PlacementGuard {
       this.#publishCopies(judged);
     const misplaced = judged.filter(({ verdict }) => verdict === 'misplaced');
     await this.restartPolicies.update(sockets, misplaced);
+    this.needsRescan.value = this.#findLocalProblems().length > 0;
   }
 
   #publishCopies(containers: readonly JudgedContainer[]): void {
@@ -202,9 +200,5 @@ export class PlacementGuard {
       return book.concernsThisHost(project) ? { project, applied, running: names.sort() } : [];
     });
     book.directory.publish(copies);
-  }
-
-  #listWatchedEngines(): string[] {
-    return this.#context.engines.dockerSockets.filter((each) => isWatched(this.#context, each));
   }
 }

@@ -8,9 +8,10 @@
 import { PendingDnsQueries } from '../../../dns/io/pending-queries.ts';
 import type { NetnsHandle } from '../../../host/linux/netns-manager.ts';
 import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import type { Follower } from '../../../lib/core/io/follower.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
 import { sh } from '../../../lib/core/shell.ts';
-import { type DockerContext, isOpen } from '../context.ts';
+import { type DockerContext, follow, isOpen } from '../context.ts';
 import type { DockerLease } from '../leases.ts';
 import type { NetworkDirectory } from '../network-directory.ts';
 import { CONTAINER_DNS_FAILED } from '../problems.ts';
@@ -61,6 +62,7 @@ export class ResolverManager {
   /** The sandboxes by path. There is at most one for each lease. */
   readonly #sandboxes = new Map<string, Sandbox>();
   readonly #pending = new PendingDnsQueries(MAX_PENDING_QUERIES);
+  readonly #follower: Follower;
   #poll: NodeJS.Timeout | undefined;
   #state: 'running' | 'handing-over' | 'stopped' = 'running';
 
@@ -73,10 +75,12 @@ export class ResolverManager {
     );
     context.scope.add('container DNS', () => this.#stop(linger));
     this.#sync(Number.NEGATIVE_INFINITY);
+    this.#follower = follow(context, 'container DNS', () => this.#sync());
   }
 
-  handleLeasesChanged(): void {
-    if (this.#state === 'running') this.#sync(this.#context.env.clock.nowMs());
+  /** Call this before answering a Join request, after which the container's program may start. */
+  catchUp(): void {
+    this.#follower.catchUp();
   }
 
   /**
@@ -87,7 +91,7 @@ export class ResolverManager {
     const sandbox = this.#sandboxes.get(path);
     if (sandbox === undefined || this.#state !== 'running') return;
     sandbox.container = container;
-    this.handleLeasesChanged();
+    this.#sync();
     if (sandbox.netns === null) this.#enter(sandbox, netnsPath);
   }
 
@@ -119,7 +123,8 @@ export class ResolverManager {
   }
 
   /** Adds and removes sandboxes to match the leases. */
-  #sync(joinedAtMs: number): void {
+  #sync(joinedAtMs = this.#context.env.clock.nowMs()): void {
+    if (this.#state !== 'running') return;
     const { leases } = this.#context;
     const leasesByPath = new Map<string, DockerLease[]>();
     for (const lease of leases.list()) {

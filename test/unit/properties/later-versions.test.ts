@@ -158,7 +158,7 @@ for (const [what, contents, resolves] of [
     let isReported = false;
     const directory = new NetworkDirectory({
       localPeer: 1 as PeerName,
-      onRemoteChange() {},
+      listOwnEntries: () => [],
       isGranted: () => true,
       isProtectedName: () => false,
       listDnsNames: () => [],
@@ -174,7 +174,6 @@ for (const [what, contents, resolves] of [
         },
       },
     });
-    directory.start();
     assert.deepEqual(directory.claims, [{ ...SHOP, origin, isInUse: true }]);
     assert.deepEqual([directory.findByName('shop', 'db').length > 0, isReported], [resolves, true]);
   });

@@ -59,22 +59,20 @@ function createResolver(joined: readonly Network[], world: World) {
   const directory = new NetworkDirectory({
     localPeer,
     records: { subscribe: () => {}, publish: () => {}, recordsFrom: () => [] },
-    onRemoteChange: () => {},
+    listOwnEntries: () =>
+      containers.map(([network, address, ...names]) => ({
+        network,
+        kind: network === 'weave' ? 'open' : 'explicit',
+        subnet: parseCidr(SUBNETS[network]),
+        address: parseIp(address),
+        ipv6: toIpv6(network, address.slice(-1)),
+        containerId: idOf(address),
+        names,
+      })),
     isGranted: (host) => host !== worker,
     isProtectedName: () => false,
     listDnsNames: () => [],
   });
-  directory.publish(
-    containers.map(([network, address, ...names]) => ({
-      network,
-      kind: network === 'weave' ? 'open' : 'explicit',
-      subnet: parseCidr(SUBNETS[network]),
-      address: parseIp(address),
-      ipv6: toIpv6(network, address.slice(-1)),
-      containerId: idOf(address),
-      names,
-    })),
-  );
   const zone = new ContainerZone(
     fake({
       domain,

@@ -36,12 +36,12 @@ function makeService({
     findOwner: (address: Ip) => held.get(address) ?? null,
     freeIfOwnedBy: async (_: string, address: Ip) => void held.delete(address),
   };
+  const env = testEnv();
   const tasks = new Map<string, () => unknown>();
-  const every = (_ms: number, name: string, task: () => unknown) => {
+  env.scheduler.every = (_ms, name, task) => {
     tasks.set(name, task);
     return () => tasks.delete(name);
   };
-  const env = { ...testEnv(), scheduler: { every } };
   const context = testContext({
     config: { docker: { meshSocket, globalSocket: null }, engineSockets },
     workloadStore: {
@@ -80,7 +80,7 @@ function makeService({
     scope: context.scope,
     leases: () => kept.get('leases')?.(),
     tasks,
-    health: env.health,
+    env,
   };
 }
 
@@ -159,27 +159,33 @@ test("the default network uses the driver that is named after the plugin's socke
 async function startService(t: TestContext, respond: (path: string) => unknown) {
   const { folder, socket, posted } = await startEngine(t, respond);
   const meshSocket = join(folder, 'mesh.sock');
-  const { service, scope, tasks, health } = makeService({ meshSocket, engineSockets: [socket] });
+  const { service, scope, tasks, env } = makeService({ meshSocket, engineSockets: [socket] });
   t.after(() => scope.stop());
   await service.servePlugin();
   await service.handleContainersListed();
-  const check = async (): Promise<string[]> => {
-    for (const task of tasks.values()) await task();
-    return problemLines(health);
+  const listTasks = (): string[] => {
+    env.scheduler.catchUp();
+    return [...tasks.keys()];
   };
-  return { check, posted };
+  const check = async (): Promise<string[]> => {
+    for (const name of listTasks()) await tasks.get(name)?.();
+    return problemLines(env.health);
+  };
+  return { check, listTasks, posted };
 }
 
-test('the default network is created once a network of another driver is out of the way', async (t) => {
+test('the default network is retried until a network of another driver is out of the way', async (t) => {
   let other: object | null = { Id: 'n', Name: 'weave', Driver: 'bridge', IPAM: {} };
-  const { check, posted } = await startService(t, (path) => {
+  const { check, listTasks, posted } = await startService(t, (path) => {
     if (path === '/version') return {};
     return path === '/networks/weave' ? other : [];
   });
   assert.match((await check()).join(), /already exists with driver bridge/);
+  assert.deepEqual(listTasks(), ['prepare Docker networks']);
   other = null;
   assert.deepEqual(await check(), []);
   assert.equal(posted.get('/networks/create')?.['Name'], 'weave');
+  assert.deepEqual(listTasks(), []);
 });
 
 test('the warning about the Weave Net 2 router ends when its restart policy is removed', async (t) => {

@@ -6,6 +6,7 @@ import { DeferredStarts } from '../../../../features/docker/deferred-starts.ts';
 import type { ListedContainer } from '../../../../features/docker/engine-client.ts';
 import { EngineOutageMonitor } from '../../../../features/docker/engine-outage-monitor.ts';
 import type { FailedStart } from '../../../../features/docker/state.ts';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { formatProblem } from '../../../../lib/core/problem.ts';
 import { testEnv } from '../../../support/env.ts';
 import { dockerContext } from './config-rig.ts';
@@ -99,34 +100,62 @@ test('a failed start is not repeated, and is reported until the container runs o
 
 test('an engine is reported if it has containers and stays unreachable', () => {
   let nowMs = 0;
-  let isWatched = false;
+  const isWatched = new OwnedFact(false);
   let isInstalled = true;
   const env = testEnv({ clock: { nowMs: () => nowMs, wallMs: () => nowMs } });
   const leases = [
     { container: { engine: ENGINE } },
     { container: { engine: '/removed.sock' }, expiresAtMs: 1 },
   ];
-  const monitor = new EngineOutageMonitor(
+  new EngineOutageMonitor(
     dockerContext({
       config: { engineSockets: [ENGINE, '/removed.sock', '/unused.sock'] },
       leases: { list: () => leases },
-      workloads: { containerState: () => (isWatched ? 'gone' : null) },
+      workloads: { containerState: () => (isWatched.value ? 'gone' : null) },
       engines: { isDockerInstalled: () => isInstalled },
-      hostDeps: { nft: { listChains: () => [] }, netns: {} },
       env,
     }),
   );
   const after = (seconds: number): string[] => {
     nowMs += seconds * 1000;
-    monitor.check();
+    env.scheduler.catchUp();
     return env.health.list().map(({ subject }) => subject);
   };
   const reported = [`Docker/${ENGINE}`];
   assert.deepEqual([after(0), after(59), after(1)], [[], [], reported]);
-  isWatched = true;
+  isWatched.value = true;
   assert.deepEqual(after(5), []);
-  isWatched = false;
+  isWatched.value = false;
   assert.deepEqual([after(5), after(59), after(1)], [[], [], reported]);
   isInstalled = false;
   assert.deepEqual(after(5), []);
+});
+
+test("Docker's firewall rules are listed once after each change to the host", () => {
+  const changes = new OwnedFact(0);
+  let chains = [{ table: 'nat', name: 'DOCKER', family: 2 }];
+  const env = testEnv();
+  const monitor = new EngineOutageMonitor(
+    dockerContext({
+      config: { engineSockets: [ENGINE] },
+      leases: { list: () => [{ container: { engine: ENGINE } }] },
+      workloads: { containerState: () => 'gone' },
+      hostDeps: {
+        nft: { listChains: () => chains },
+        netns: {},
+        monitor: { changeCount: () => changes.value },
+      },
+      env,
+    }),
+  );
+  const check = (): string[] => {
+    assert.ok(monitor.needsFirewallCheck);
+    monitor.checkFirewallRules();
+    assert.ok(!monitor.needsFirewallCheck);
+    return env.health.list().map(({ subject }) => subject);
+  };
+  assert.deepEqual(check(), []);
+  chains = [];
+  changes.value += 1;
+  assert.deepEqual(check(), ['Docker/firewall']);
 });

@@ -99,7 +99,7 @@ function receive(remote: NetworkEntry, isGranted = true): NetworkDirectory {
     { ...header, number: IPV6_RECORD_NUMBER, content: encodeIpv6Record([remote]) },
     { ...header, number: 0, content: encodeNetworkEntries([remote])[0] as Uint8Array },
   ];
-  const directory = new NetworkDirectory({
+  return new NetworkDirectory({
     localPeer: HOME,
     derivedRange: OVERLAY,
     records: {
@@ -111,14 +111,11 @@ function receive(remote: NetworkEntry, isGranted = true): NetworkDirectory {
       publish: () => {},
       recordsFrom: () => [],
     },
-    onRemoteChange: () => {},
+    listOwnEntries: () => [entry('mail', '172.22.1.1/24', 'fd4d::1/64')],
     isGranted: (host) => host === HOME || isGranted,
     isProtectedName: () => false,
     listDnsNames: () => [],
   });
-  directory.publish([entry('mail', '172.22.1.1/24', 'fd4d::1/64')]);
-  directory.start();
-  return directory;
 }
 
 test("a granted host claims its network's IPv6 subnet, but not the overlay's or a link-local one", () => {

@@ -24,7 +24,10 @@ async function findProblems(Labels: Record<string, string> | null): Promise<stri
       hasWaitedForPeers: () => false,
       scope: { add: () => {} },
       host: { reconciler: IDLE_RECONCILER, bootProtector: { register: () => () => {} } },
-      mesh: { records: { subscribe: () => {} }, findPeer: () => ({ nickname: 'host2' }) },
+      mesh: {
+        records: { subscribe: () => {}, recordsFrom: () => [] },
+        findPeer: () => ({ nickname: 'host2' }),
+      },
       hostDeps: { ipv6Mapping: { range: null } },
       leases: { list: () => [] },
       networks: { list: () => [] },

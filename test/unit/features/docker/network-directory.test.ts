@@ -30,7 +30,7 @@ test('many containers with one name cost a few grant checks each, and not one fo
       publish: () => {},
       recordsFrom: () => [],
     },
-    onRemoteChange: () => {},
+    listOwnEntries: () => [],
     isGranted: (host) => {
       checks += 1;
       return host === HOME;
@@ -38,7 +38,6 @@ test('many containers with one name cost a few grant checks each, and not one fo
     isProtectedName: () => false,
     listDnsNames: () => [],
   });
-  directory.start();
   const found = directory.findByName('weave', 'web');
   assert.equal(found.length, COUNT);
   assert.ok(!found.some(({ origin }) => directory.isNameWithheld(origin, 'weave', 'web')));

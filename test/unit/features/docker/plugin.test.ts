@@ -183,6 +183,7 @@ class PluginRig {
       coordinator,
       fake({ waitUntilBound: async () => {} }),
       { assertMayJoin: async () => {}, isStandIn: () => false },
+      fake({ catchUp: () => {} }),
     );
     this.#app = createPluginListener(context, scope, network, this.ipam);
   }

@@ -14,7 +14,7 @@ test('a container that is never identified is reported until it leaves', async (
   let nowMs = 0;
   const clock = { nowMs: () => nowMs, wallMs: () => nowMs };
   const env = testEnv({ clock });
-  const leases = new DockerLeases([], clock, () => manager.handleLeasesChanged());
+  const leases = new DockerLeases([], clock, () => {});
   const context = dockerContext({
     leases,
     hostDeps: { netns: { open: () => netnsHandle('/nonexistent', 1) } },
@@ -22,8 +22,9 @@ test('a container that is never identified is reported until it leaves', async (
     networks: { get: () => null },
     env,
   });
-  const manager: ResolverManager = new ResolverManager(context, fake({}), fake({}));
+  const manager = new ResolverManager(context, fake({}), fake({}));
   const reportAt = (atMs: number): string[] => {
+    manager.catchUp();
     nowMs = atMs;
     return env.health.list().map(({ code }) => code);
   };

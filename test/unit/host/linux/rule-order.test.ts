@@ -6,9 +6,10 @@ import { createIpConfigurator } from '../../../../host/linux/ip-configurator.ts'
 import { monitorOf, type NetnsHandle, withNetlink } from '../../../../host/linux/netns-manager.ts';
 import { isFollowedRoute } from '../../../../host/linux/other-tunnels.ts';
 import {
+  buildContainerRoutes,
   moveEarlyRules,
   removePolicyRouting,
-  syncContainerRoutes,
+  syncPolicyRouting,
 } from '../../../../host/linux/policy-routing.ts';
 import { formatCidr, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Netlink } from '../../../../lib/sys/netlink/netlink.ts';
@@ -46,7 +47,11 @@ function createHost(t: TestContext) {
     const sources = [parseCidr('10.32.0.0/12')];
     ip.syncLanRoutes(handle, { routes: [{ ...lan, device: 'br0' }], sources });
     ip.syncUnderlayRoutes(handle, { ...ports, overlayNetworks: ADDRESSES, peerPorts: [] });
-    syncContainerRoutes(handle, 'br0', parseIp('10.32.0.1'), [parseCidr('10.48.0.5/32')]);
+    withNetlink(handle, (netlink) => {
+      const { index } = netlink.link('br0');
+      const containers = [parseCidr('10.48.0.5/32')];
+      syncPolicyRouting(netlink, buildContainerRoutes(index, parseIp('10.32.0.1'), containers));
+    });
   };
   const assertDevices = (expected: Readonly<Record<string, string>>): void => {
     const deviceOf = (lookup: string) => /dev (\S+)/.exec(run(`route get ${lookup}`))?.[1];

@@ -580,10 +580,8 @@ const dockerNetworks: Consumer = {
       listDnsNames: () => [],
       localPeer: SELF,
       records,
-      onRemoteChange: () => {},
+      listOwnEntries: () => [networkEntry('shop', 1)],
     });
-    directory.publish([networkEntry('shop', 1)]);
-    directory.start();
     return {
       observe: () => ({
         conflicts: findConflicts(directory.claims, SELF, () => true),
