@@ -10,6 +10,7 @@ import type { Family, Ip } from '../../lib/core/ip.ts';
 import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.ts';
 import type { Mac } from '../../lib/core/mac.ts';
 import { Errno } from '../../lib/sys/libc.ts';
+import type { HostInterfaces } from '../../lib/sys/netlink/host-monitor.ts';
 import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
 import { type RouteLookupPorts, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.ts';
 import {
@@ -215,7 +216,13 @@ type NameOf = (index: number) => string | null;
  * @param topic `paths` if the caller ignores workloads' ports, and need not run again for them.
  */
 export function readLinks(netns: NetnsHandle, topic?: 'paths'): LinkState[] {
-  const { links, addresses } = monitorOf(netns).interfaces(topic);
+  return [...linkStates.getOrInsertComputed(monitorOf(netns).interfaces(topic), toLinkStates)];
+}
+
+/** Every plan reads the links after each change, and all of them share one conversion. */
+const linkStates = new WeakMap<HostInterfaces, readonly LinkState[]>();
+
+function toLinkStates({ links, addresses }: HostInterfaces): LinkState[] {
   const names = new Map(links.map(({ index, name }) => [index, name]));
   const global = addresses.filter(({ isGlobal }) => isGlobal);
   return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, global));

@@ -85,6 +85,8 @@ export class HostMonitor {
   #links: Map<number, NetlinkLink> | null = null;
   readonly #staleLinks = new Set<number>();
   #addresses: readonly InterfaceAddress[] | null = null;
+  /** The last result of `interfaces`, or null if a link has changed since. */
+  #interfaces: HostInterfaces | null = null;
   #ruleset = { generation: -1, values: new Map<string, string>() };
 
   /** @param enter Runs a function inside the namespace. */
@@ -127,6 +129,7 @@ export class HostMonitor {
 
   /**
    * Returns the interfaces as they are now. Its cost barely depends on the number of workloads.
+   * The result keeps its identity until an interface or an address changes.
    * @param topic The changes on which the caller depends.
    * @throws {SysError} If a netlink request fails.
    */
@@ -138,7 +141,12 @@ export class HostMonitor {
     const addresses = this.#addresses ?? netlink.addresses();
     if (this.#sockets !== null) [this.#links, this.#addresses] = [links, addresses];
     this.#staleLinks.clear();
-    return { links: [...links.values()].sort((a, b) => a.index - b.index), addresses };
+    if (this.#interfaces?.addresses !== addresses)
+      this.#interfaces = {
+        links: [...links.values()].sort((a, b) => a.index - b.index),
+        addresses,
+      };
+    return this.#interfaces;
   }
 
   /**
@@ -191,10 +199,14 @@ export class HostMonitor {
     const links = this.#links;
     const stale = this.#staleLinks;
     for (const link of links?.values() ?? []) if (!isAnnounced(link)) stale.add(link.index);
-    if (links === null || stale.size > MAX_SINGLE_READS)
+    if (links === null || stale.size > MAX_SINGLE_READS) {
+      this.#interfaces = null;
       return new Map(netlink.links().map((link) => [link.index, link]));
+    }
     for (const index of stale) {
       const link = netlink.findLink(index);
+      if (isDeepStrictEqual(link, links.get(index) ?? null)) continue;
+      this.#interfaces = null;
       if (link === null) links.delete(index);
       else links.set(index, link);
     }

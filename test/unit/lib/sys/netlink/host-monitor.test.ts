@@ -141,6 +141,7 @@ test('the interfaces are always those that the kernel would list', async (t) => 
     );
     assert.deepEqual(cached, listed, step);
   }
+  assert.equal(monitor.interfaces(), monitor.interfaces());
   // More changes than the monitor reads one by one.
   for (let n = 1; n <= 70; n++) netns.ip(...pair(n).split(' '));
   assert.deepEqual(monitor.interfaces().links, uncached.interfaces().links);
