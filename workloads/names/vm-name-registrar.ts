@@ -24,6 +24,30 @@ export const longSuffixOf = (id: string): string =>
 const isGivenName = (entry: DnsNameEntry, hostname: string): boolean =>
   entry.hostname.toLowerCase() === hostname && !entry.containerId.startsWith(VM_OWNER_ID_PREFIX);
 
+export type VmNameState =
+  /** The VM has reported no hostname, or has been released. It has no records. */
+  | { readonly kind: 'nameless' }
+  /**
+   * The VM is shut down or has no address. It keeps its records only if access rules protect it, so
+   * that no other VM can take its name.
+   */
+  | { readonly kind: 'offline'; readonly registered: RegisteredLabel }
+  | OnlineVm;
+
+/** The label that `set` last returned, perhaps before a router restart, or null if it had none. */
+type RegisteredLabel = string | null;
+
+interface OnlineVm {
+  readonly kind: 'online';
+  /** The hostname that the VM has reported. */
+  readonly requested: string;
+  /** At least one address. */
+  readonly addresses: readonly Ip[];
+  readonly registered: RegisteredLabel;
+  /** Whether a VM with a suffix takes the requested name if that is now free. */
+  readonly mayDropSuffix: boolean;
+}
+
 export class VmDnsNameRegistrar {
   readonly #names: DnsNameRegistry;
   /** Returns the name under which allow rules protect a VM, or null if they do not. */
@@ -54,46 +78,35 @@ export class VmDnsNameRegistrar {
     return this.pinnedLabelOf(id) !== null;
   }
 
-  /**
-   * Sets the VM's DNS records to the given addresses, or removes them if `requested` is null. A VM
-   * that access rules protect keeps its records while it is shut down, so that no other VM can take
-   * its name.
-   *
-   * Returns the registered DNS label, which has a suffix if the requested name was taken. Returns
-   * null if no name is registered.
-   * @param previous The result of the previous call, which may predate a router restart.
-   * @param mayDropSuffix Whether a VM with a suffix takes the requested name if that is now free.
-   */
-  set(
-    id: string,
-    requested: string | null,
-    addresses: readonly Ip[],
-    previous: string | null = null,
-    mayDropSuffix = false,
-  ): string | null {
+  /** Updates the VM's DNS records. The result has a suffix if the requested name was taken. */
+  set(id: string, state: VmNameState): RegisteredLabel {
+    if (state.kind === 'offline' && this.isPinned(id) && !this.#hasMoved(id))
+      return state.registered;
+    if (state.kind === 'online') {
+      const hostname = this.#choose(id, state);
+      if (hostname !== null) return this.#register(id, hostname, state.addresses);
+    }
+    this.#names.remove({ containerId: id });
+    return null;
+  }
+
+  /** Returns whether another host has registered the VM under one of its names on this host. */
+  #hasMoved(id: string): boolean {
+    const { table, localPeer } = this.#names;
+    return [...table.entriesOfContainer(id)]
+      .flatMap(({ hostname }) => [...table.lookUp(hostname)])
+      .some(({ containerId, origin }) => containerId === id && origin !== localPeer);
+  }
+
+  /** Replaces the VM's records, and returns the label of `wanted`. */
+  #register(id: string, wanted: string, addresses: readonly Ip[]): string {
     const names = this.#names;
-    const present = [...names.table.entriesOfContainer(id)];
-    const pinned = requested === null ? null : this.pinnedLabelOf(id);
-    const hasMoved = ({ hostname }: DnsNameEntry): boolean =>
-      [...names.table.lookUp(hostname)].some(
-        ({ containerId, origin }) => containerId === id && origin !== names.localPeer,
-      );
-    if (pinned !== null && addresses.length === 0 && !present.some(hasMoved)) return previous;
-    const label = pinned ?? requested;
-    const wanted =
-      label === null || addresses.length === 0
-        ? null
-        : this.#choose(id, label, addresses, { previous, mayDropSuffix });
-    for (const { hostname, data } of present) {
-      if (hostname === wanted && addresses.includes(data as Ip)) continue;
+    const missing = new Set<string>(addresses);
+    for (const { hostname, data } of [...names.table.entriesOfContainer(id)]) {
+      if (hostname === wanted && missing.delete(data)) continue;
       names.remove({ hostname, containerId: id, record: parseAddressRecord(data) });
     }
-    if (wanted === null) return null;
-    const isKnown = (address: Ip): boolean =>
-      present.some(({ hostname, data }) => hostname === wanted && data === address);
-    for (const address of addresses.filter((ip) => !isKnown(ip))) {
-      names.register(wanted, id, parseAddressRecord(address));
-    }
+    for (const address of missing) names.register(wanted, id, parseAddressRecord(address));
     return wanted.slice(0, wanted.indexOf('.'));
   }
 
@@ -108,15 +121,9 @@ export class VmDnsNameRegistrar {
    * Chooses a name that no other host, workload or VM has, or returns null if there is none. VMs
    * cloned from the same image often report the same hostname.
    */
-  #choose(
-    id: string,
-    label: string,
-    addresses: readonly Ip[],
-    {
-      previous,
-      mayDropSuffix,
-    }: { readonly previous: string | null; readonly mayDropSuffix: boolean },
-  ) {
+  #choose(id: string, vm: OnlineVm): string | null {
+    const { addresses, registered: previous, mayDropSuffix } = vm;
+    const label = this.pinnedLabelOf(id) ?? vm.requested;
     const { table, domain } = this.#names;
     const present = [...table.entriesOfContainer(id)][0]?.hostname ?? null;
     const entriesOf = (name: string) => [...table.lookUp(canonicalizeDomainName(name))];

@@ -14,6 +14,7 @@ import { LRUCache } from 'lru-cache';
 import { DHCP_NFLOG_GROUP } from '../../lib/api/host-resource-names.ts';
 import { toDnsLabel } from '../../lib/core/domain-name.ts';
 import { errorText } from '../../lib/core/errors.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { FairQueue } from '../../lib/core/io/fair-queue.ts';
 import { cidrContains, type Ip, parseCidr } from '../../lib/core/ip.ts';
 import { ETHERNET_HEADER_BYTES } from '../../lib/core/limits.ts';
@@ -127,8 +128,13 @@ export class DhcpService {
       this.#requestReader.close();
       this.#closeSocket();
     });
-    const isNeeded = (): boolean => vms.isNeeded || this.#portProbes.size > 0;
-    env.scheduler.afterHostChanges(READ_MS, 'DHCP server', () => this.#poll(), isNeeded);
+    // The first polls open the sockets, which then keep the first request of the first VM.
+    const isNeeded = (): boolean =>
+      vms.isNeeded || !hasPassed(env.clock, this.#startedMs + SETTLING_MS);
+    env.scheduler.everyWhile(isNeeded, READ_MS, 'DHCP server', () => this.#poll());
+    env.scheduler.follow('the other DHCP server', () => {
+      if (!vms.isNeeded) this.#otherServer = null;
+    });
     env.health.watch(() => this.#findOutdatedLeases());
     env.health.watch(() => {
       if (this.#otherServer === null) return null;
@@ -209,7 +215,6 @@ export class DhcpService {
   /** Probes for other DHCP servers while this host has VMs. */
   #watchOtherServers(nowMs: number): void {
     const { vms } = this.#context;
-    if (!vms.isNeeded) this.#otherServer = null;
     const { atMs, number, ports } = this.#serverProbe;
     if (!vms.isNeeded || nowMs - atMs < PROBE_TIMEOUT_MS) return;
     this.#unansweredProbeCount =

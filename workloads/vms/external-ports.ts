@@ -12,8 +12,6 @@ import { sendFrame } from '../../lib/sys/ethernet/packet-socket.ts';
 import { PortFrameReader } from './port-frame-reader.ts';
 
 const LOOP_TICK_MS = 1000;
-/** The state of a bridge without external ports, and so without looped ones. */
-const NO_PORTS = ' ';
 /**
  * The interval between loop detection probes when the bridge has VMs but no physical network
  * attached. It is long because each probe is flooded to every host, and VMs rarely cause loops.
@@ -26,9 +24,12 @@ const OVERSIZED_POLL_MS = 500;
 /** Maximum number of ICMP errors per poll. Sending one blocks the router for about 15 ms. */
 const MAX_ICMP_ERRORS = 4;
 
+export const hasExternalPorts = (host: HostContext['host']): boolean =>
+  host.portSecurity.bridge.externalPorts.length > 0;
+
 /**
  * Receives the list of bridge ports on which a loop was detected, and publishes it to the other
- * hosts. It is called once a second.
+ * hosts. It is called once a second while the bridge has external ports.
  */
 export interface BridgeLoopListener {
   publish(loopedPorts: readonly string[]): void;
@@ -48,9 +49,14 @@ export function watchForBridgeLoops(
   const { clock, scheduler } = env;
   let known = '';
   let nextMs = 0;
-  scheduler.every(LOOP_TICK_MS, 'loops', () => {
+  const isNeeded = () => hasExternalPorts(host);
+  scheduler.follow('the looped ports', () => {
+    if (isNeeded()) return;
+    known = '';
+    listener.publish([]);
+  });
+  scheduler.everyWhile(isNeeded, LOOP_TICK_MS, 'loops', () => {
     const { externalPorts, hasPhysicalNetworks, mac } = host.portSecurity.bridge;
-    if (externalPorts.length === 0 && known === NO_PORTS) return;
     const looped = externalPorts.length === 0 ? [] : host.portSecurity.loopedPorts();
     listener.publish(looped);
     const state = `${externalPorts} ${looped}`;
@@ -81,9 +87,9 @@ export function watchForBridgeLoops(
 export function answerOversizedPackets({ env, host, hostDeps, scope }: HostContext): void {
   const reader = new PortFrameReader(OVERSIZED_NFLOG_GROUP);
   const error = new Uint8Array(MAX_ICMP_ERROR_FRAME_BYTES);
-  env.scheduler.every(OVERSIZED_POLL_MS, 'path MTU discovery for VMs', () => {
-    const { externalPorts, mtu } = host.portSecurity.bridge;
-    if (externalPorts.length === 0) return;
+  const isNeeded = () => hasExternalPorts(host);
+  env.scheduler.everyWhile(isNeeded, OVERSIZED_POLL_MS, 'path MTU discovery for VMs', () => {
+    const { mtu } = host.portSecurity.bridge;
     let sent = 0;
     for (const { portIndex, frame } of reader.receive()) {
       const bytes = buildIcmpTooBig(error, parseFrame(new Frame(), frame, 0, frame.length), mtu);

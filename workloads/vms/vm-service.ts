@@ -8,6 +8,7 @@
 import { isVmBridgePort, isWeaveBridgePort } from '../../host/linux/interface-names.ts';
 import type { WorkloadAttachmentInfo } from '../../lib/api/workload-endpoints.ts';
 import { RequestError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.ts';
 import { formatMac, type Mac, parseMac } from '../../lib/core/mac.ts';
@@ -15,8 +16,9 @@ import { formatIpv4, type Ipv4 } from '../../lib/core/numeric-ipv4.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { AddressContext, AddressService } from '../addresses/address-service.ts';
 import type { NameService } from '../names/name-service.ts';
-import { listBridgePortNames } from '../registry/registry-runner.ts';
+import type { VmNameState } from '../names/vm-name-registrar.ts';
 import type { StoredVm } from '../registry/workload-store.ts';
+import { hasExternalPorts } from './external-ports.ts';
 import { DUPLICATE_VM_MAC, VM_WITHOUT_ADDRESS } from './problems.ts';
 import {
   type ExternalBridgePort,
@@ -66,6 +68,8 @@ export class VmService {
    */
   #storedState = '[]';
   #isFirstPoll = true;
+  /** Whether the last poll found a VM or an external port, whose loss the next one must handle. */
+  readonly #wasInUse = new OwnedFact(false);
   /**
    * The MAC addresses that were also active on another host at the last check, each with whether it
    * was at the check before too. A migrating VM briefly appears on both hosts.
@@ -99,13 +103,9 @@ export class VmService {
     );
     this.refreshPorts();
     workloadStore.registerProvider('vms', () => [...this.#registry.list()]);
-    scheduler.afterHostChanges(
-      1000,
-      'VM poll',
-      () => this.#poll(),
-      () => this.isNeeded,
-    );
-    scheduler.every(CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
+    const isNeeded = (): boolean => this.isNeeded;
+    scheduler.everyWhile(isNeeded, 1000, 'VM poll', () => this.#poll());
+    scheduler.everyWhile(isNeeded, CONFLICT_CHECK_INTERVAL_MS, 'VM address conflict check', () =>
       this.#checkConflicts(),
     );
     health.watch(() => this.#explainRefusedPorts());
@@ -257,9 +257,10 @@ export class VmService {
     return this.allocatedAddresses(vmIdForMac(nicMac)).map(({ address }) => address);
   }
 
-  /** Whether this host has any known VMs, or any bridge ports that Weave Net did not create. */
+  /** Whether this host has any known VMs, or any external bridge ports. It is a fact. */
   get isNeeded(): boolean {
-    return this.externalPortNames !== '' || this.#registry.list().length > 0;
+    const hasPorts = hasExternalPorts(this.#context.host);
+    return this.#wasInUse.value || hasPorts || this.#registry.list().length > 0;
   }
 
   /**
@@ -306,6 +307,7 @@ export class VmService {
     const state = JSON.stringify(this.#registry.list().map((vm) => ({ ...vm, lastSeenMs: 0 })));
     if (state !== this.#storedState) this.#context.workloadStore.markDirty();
     this.#storedState = state;
+    this.#wasInUse.value = present !== '' || state !== '[]';
     await this.#detectMigrations();
   }
 
@@ -344,8 +346,11 @@ export class VmService {
     if (names === null) return;
     const isThere = this.#registry.isRunning(id) || env.clock.wallMs() - lastSeenMs < NAME_GRACE_MS;
     const addresses = isThere ? this.allocatedAddresses(id).map(({ address }) => address) : [];
-    const registered = names.vms.set(id, label, addresses, dnsLabel, mayDropSuffix);
-    this.#registry.updateEntry(id, { dnsLabel: registered });
+    let state: VmNameState = { kind: 'offline', registered: dnsLabel };
+    if (label === null) state = { kind: 'nameless' };
+    else if (addresses.length > 0)
+      state = { kind: 'online', requested: label, addresses, registered: dnsLabel, mayDropSuffix };
+    this.#registry.updateEntry(id, { dnsLabel: names.vms.set(id, state) });
   }
 
   #listRefusedPorts(): [name: string, port: ExternalBridgePort][] {
@@ -366,16 +371,15 @@ export class VmService {
   #explainDuplicateMacs(): Problem[] {
     return [...this.#duplicateMacs].flatMap(([mac, isLasting]) => {
       const text = `a VM on this host and a VM on another host share the MAC address ${formatMac(mac)}, and therefore the same IP address`;
-      return isLasting ? DUPLICATE_VM_MAC.create(`VMs/${formatMac(mac)}`, text) : [];
+      return isLasting && this.isRunning(mac)
+        ? DUPLICATE_VM_MAC.create(`VMs/${formatMac(mac)}`, text)
+        : [];
     });
   }
 
   #ports(): ReadonlyMap<string, ExternalBridgePort> {
     const { bridge } = this.#context.config;
     const { ip, netns } = this.#context.hostDeps;
-    // Return early if the bridge only has ports that Weave Net created, which is true on most
-    // hosts. Checking this in sysfs is much faster than listing all interfaces.
-    if (listBridgePortNames(bridge)?.every(isWeaveBridgePort) !== false) return new Map();
     const links = ip.links(netns.host).filter((link) => link.master === bridge);
     return new Map(
       links
@@ -401,7 +405,7 @@ export class VmService {
         this.#refusedPorts.add(action.port);
         return;
       case 'release':
-        names?.vms.set(action.id, null, []);
+        names?.vms.set(action.id, { kind: 'nameless' });
         void ipam.client.release(action.id);
     }
   }
