@@ -12,6 +12,7 @@
 import type { Clock } from '../lib/core/clock.ts';
 import { canonicalizeDomainName, isWithinDomain } from '../lib/core/domain-name.ts';
 import { RequestError } from '../lib/core/errors.ts';
+import { announce, dependOn } from '../lib/core/facts.ts';
 import type { LogFields } from '../lib/core/log.ts';
 import { formatPeerName, type PeerName } from '../lib/core/peer-name.ts';
 import type { HostNameGuard } from './host-name-guard.ts';
@@ -355,6 +356,7 @@ export class DnsNameRegistry {
     // Names from signed records are removed when the record store drops those records.
     if (!this.table.hasEntriesOf(name) || this.publishesSignedNames(name)) return;
     this.#removalAtMsByPeer.set(name, nowMs + UNREACHABLE_PEER_DNS_RETENTION_MS);
+    announce(this);
   }
 
   handleTimeout(nowMs: number): void {
@@ -374,6 +376,7 @@ export class DnsNameRegistry {
    * is due when old deletion markers (tombstones) must be purged.
    */
   nextTimeoutMs(): number {
+    dependOn(this);
     if (this.#pendingByOrigin.size > 0 || this.#removalAtMsByPeer.size > 0)
       return this.#peersCheckedAtMs + CHECK_INTERVAL_MS;
     return this.#lastExpiryAtMs + EXPIRE_INTERVAL_MS;
@@ -531,6 +534,7 @@ export class DnsNameRegistry {
     const before = pending.entries.get(key);
     if (before !== undefined && !isNewerNameEntry(entry, before)) return;
     pending.entries.set(key, entry);
+    announce(this);
     if (before === undefined) this.#pendingCount++;
     this.#counters['names-pending']++;
     while (this.#pendingCount > MAX_PENDING_DNS_ENTRIES) {

@@ -460,7 +460,7 @@ export class HostNetwork {
 
   /** Whether the bridge has containers that Weave Net 2 attached. `reconcile` updates the value. */
   get hasLegacyContainers(): boolean {
-    return this.#snooping.hasLegacyContainers;
+    return this.#snooping.hasLegacyContainers.value;
   }
 
   /**

@@ -70,21 +70,17 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   return { ...context, localPeer, host, hostDeps };
 }
 
-/**
- * Starts the periodic checks that repair the bridge and the firewall.
- * @param onChecked Called after each check.
- */
-export function startHostRepairs(
-  { env: { scheduler, health }, scope, host, hostDeps }: HostContext,
-  onChecked: (hasLegacyContainers: boolean) => void,
-): void {
+/** Starts the periodic checks that repair the bridge and the firewall. */
+export function startHostRepairs({
+  env: { scheduler, health },
+  scope,
+  host,
+  hostDeps,
+}: HostContext): void {
   scheduler.watchHost(() => hostDeps.monitor.changeCount('anything'));
   scope.add('host monitor', () => scheduler.watchHost(() => 0));
   scheduler.every(SWEEP_INTERVAL_MS, 'the sweep', () => host.reconciler.sweep());
-  const reconcile = async (): Promise<void> => {
-    await host.reconcile();
-    onChecked(host.hasLegacyContainers);
-  };
+  const reconcile = () => host.reconcile();
   scheduler.afterHostChanges(5000, 'host network reconciliation', reconcile, () =>
     host.checkUnannouncedState(),
   );

@@ -117,7 +117,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const sections = [cniStoreSection, dockerStateSection];
   const workloads = await startWorkloads(meshContext, { sections, rules: enforcement });
   const context = { ...meshContext, ...workloads, facts };
-  const multicast = startMulticast(context, { dataPlane });
+  startMulticast(context, { dataPlane });
   const rttExchange = new RttExchange(context.mesh.records, env.clock.nowMs());
   const survey = new SurveyService(context);
   const docker = await startDocker(context, context.linger);
@@ -148,7 +148,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   lifecycle.throwIfAborted();
   await workloads.dnsListening;
   if (hadFirewall) await host.setUpFirewall();
-  await workloads.names?.server.redirector.update();
+  await workloads.names?.server.redirector.settle();
   peers.watchNetworkChanges();
 
   // 5. Start the local services. Network policies come before anything that can add a pod.
@@ -172,9 +172,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   await api.start(context.features.flatMap(({ routes = [] }) => routes));
   peers.saveNameAndTargets();
   peers.startHostChecks();
-  startHostRepairs(hostContext, (hasLegacyContainers) =>
-    multicast.setReceiveAllGroups(hasLegacyContainers ? 'legacy-containers' : null),
-  );
+  startHostRepairs(hostContext);
   lifecycle.phase = 'ready';
 
   // 7. Start the background work, such as DHCP and assigning the host's overlay address.

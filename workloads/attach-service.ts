@@ -172,7 +172,7 @@ export class AttachService {
       // yet. The routes are installed as soon as the host has an address in the workload's subnet.
       if (!workloads.registry.usesHostGateway(id)) workloads.setRoutes(id, DEFAULT_ROUTES);
     }
-    await this.reconciler.check();
+    await this.reconciler.settle();
     const gateway = this.reconciler.gatewayOf(id);
     if (gateway === null) {
       const problem = describeMissingGateway(target, addresses.map(formatCidr));
@@ -209,7 +209,7 @@ export class AttachService {
     const isLast = kept.length === 0 && (changed || addresses.length === 0);
     workloads.detach(id, removed, isLast);
     names?.handleWorkloadDetached(id, removed);
-    await this.reconciler.check();
+    await this.reconciler.settle();
     // As in the reply to `attach`, an IPv4 address also stands for its derived IPv6 address.
     const implied = this.#context.hostDeps.ipv6Mapping.withDerivedStrings(cidrs);
     const others = pending.filter((cidr) => !cidr.startsWith('net:') && !implied.includes(cidr));
@@ -270,7 +270,7 @@ export class AttachService {
   async expose(addresses: readonly string[], options: ExposeOptions): Promise<AddressesReply> {
     const { cidrs, changed } = await this.#addressAssigner.expose(addresses, options);
     await this.#context.names?.handleExposureChanged([]);
-    await this.reconciler.check();
+    await this.reconciler.settle();
     return { changed, addresses: cidrs };
   }
 
@@ -304,7 +304,8 @@ export class AttachService {
     await this.#context.names?.handleExposureChanged(
       hidden.filter((cidr) => !kept.has(parseCidr(cidr).address)),
     );
-    const problem = await this.reconciler.check();
+    await this.reconciler.settle();
+    const problem = this.reconciler.findMissingGateway();
     return {
       changed,
       addresses: hidden,

@@ -4,12 +4,14 @@
  * address removed with `weave hide` does not come back. The assignment runs in the background,
  * because allocation may have to wait for other hosts.
  */
+
 import { isIPv4 } from 'node:net';
 import { parseNameServers } from '../dns/resolv-conf.ts';
 import type { ExposedAddressRecord } from '../host/routes/exposed-address-manager.ts';
 import type { IpamStatus } from '../ipam/allocator-types.ts';
 import { cidrSize } from '../ipam/space/address-range.ts';
 import { errorCode, errorText } from '../lib/core/errors.ts';
+import { hasPassed } from '../lib/core/io/deadlines.ts';
 import { readSocketsOrNone, type SocketEntry, SocketState } from '../lib/core/io/socket-table.ts';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../lib/core/ip.ts';
@@ -27,11 +29,13 @@ const RESOLVERS = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf'];
  * reserved for workloads.
  */
 const MAX_HOST_FRACTION = 1 / 16;
+/** How long a host that is alone waits, in case other hosts are about to dial it. */
+const ALONE_WAIT_MS = 500;
 /**
- * While this host does not need an overlay address, the periodic check is skipped on all but one in
- * every IDLE_CHECK_RATIO timer ticks. It then runs once every five seconds.
+ * The interval between checks while this host has no address. Dial targets and the allocator's
+ * refusals are no facts.
  */
-const IDLE_CHECK_RATIO = 10;
+const RECHECK_MS = 5_000;
 
 export interface MeshPeerCounts {
   /** The number of peers that this router is configured to connect to. */
@@ -80,7 +84,6 @@ export class HostAddressAssigner {
   readonly #listRemoteAddresses: () => readonly Ip[];
   readonly #aborter = new AbortController();
   #step: HostAddressAssignmentStep = { kind: 'wait' };
-  #idleChecks = 0;
   /** The conflict because of which automatic assignment was disabled, or null. */
   #conflict: string | null = null;
 
@@ -102,6 +105,7 @@ export class HostAddressAssigner {
    */
   get warning(): string | null {
     if (this.#problem !== null) return formatProblem(this.#problem);
+    if (this.#context.store.state.exposures !== null) return null;
     return this.#step.kind === 'rest' ? (this.#step.reason ?? null) : null;
   }
 
@@ -112,9 +116,11 @@ export class HostAddressAssigner {
 
   start(): void {
     const { env, runner, scope } = this.#context;
-    // A host that is alone waits for one tick, in case other hosts are about to dial it.
-    const isConnected = runner.status().peers.length > 1;
-    env.scheduler.every(500, 'host address assignment', () => this.check(), isConnected);
+    const firstAtMs = env.clock.nowMs() + (runner.status().peers.length > 1 ? 0 : ALONE_WAIT_MS);
+    env.scheduler.follow(
+      "this host's address",
+      () => hasPassed(env.clock, firstAtMs) && this.check(),
+    );
     scope.add('host address assignment', () => this.stop());
   }
 
@@ -123,9 +129,9 @@ export class HostAddressAssigner {
   }
 
   async check(): Promise<void> {
-    const { store, ipam, runner, peers, attachments } = this.#context;
-    if (this.#aborter.signal.aborted) return;
-    if (this.#step.kind === 'rest' && ++this.#idleChecks % IDLE_CHECK_RATIO !== 0) return;
+    const { store, ipam, runner, peers, attachments, env } = this.#context;
+    if (this.#aborter.signal.aborted || store.state.exposures !== null) return;
+    hasPassed(env.clock, env.clock.nowMs() + RECHECK_MS);
     const mesh = runner.status();
     this.#step = decideHostAddressAssignment(store.state.exposures, ipam.client.status(), {
       dialTargetCount: mesh.targets.length + peers.hostnameResolver.texts.length,

@@ -87,7 +87,8 @@ export async function startWorkloads(
 
   // Addresses.
   const ipam = config.ipam && new AddressService(base, config.ipam);
-  await (ipam === null ? workloads.begin() : ipam.start());
+  if (ipam === null) workloads.begin();
+  else await ipam.start();
 
   // Containers. Their health is published before their names are restored.
   const nameModule = await preloadWorkloadModules(config);
@@ -101,7 +102,7 @@ export async function startWorkloads(
     inspect: (id) => inspectContainer(config.engineSockets, id),
   });
   workloads.subscribe(localContainers);
-  env.scheduler.every(1000, 'container check', () => localContainers.check());
+  localContainers.start();
 
   // Names. `weave reset` stops this scope early.
   const tracking = scope.createChild('workload names and tracking');
@@ -174,7 +175,7 @@ export async function startWorkloads(
           'DNS problems',
           env.health.watch(() => names.listProblems()),
         );
-      env.scheduler.every(5000, 'workload gateway check', () => reconciler.check());
+      reconciler.start();
       watchForBridgeLoops(context, loops);
       answerOversizedPackets(context);
       await attachments.removeOutdatedExposures(previousRange);

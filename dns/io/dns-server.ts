@@ -69,8 +69,6 @@ export interface DnsServerDeps extends Pick<DnsZoneDeps, 'selectReplicas'> {
   readonly clock: Clock;
   readonly random: Random;
   readonly log: Logger;
-  /** Called when the listening addresses or the listening port change. */
-  readonly onListenAddressesChanged?: () => void;
   readonly otherServers?: OtherDnsServers;
   /** Called for each answered query, with the time from receiving it to sending the response. */
   readonly onAnswered?: (durationMs: number) => void;
@@ -199,12 +197,9 @@ export class DnsServer {
   /** Updates the listeners and allowed client networks to match the host's current addresses. */
   async refresh(): Promise<void> {
     if (this.#clientAllowlist.refresh()) this.#queryLimiter.clear();
-    const describe = (): string => `${this.#listeners.addresses} ${this.port}`;
-    const before = describe();
     await this.#listeners.refresh();
     // Filter the upstream resolvers again, so that the server never forwards queries to itself.
     this.#setUpstreams(this.#configuredUpstreams);
-    if (describe() !== before) this.#deps.onListenAddressesChanged?.();
   }
 
   /**

@@ -77,7 +77,6 @@ export function startMembership(
     routes: createMemberApiRoutes(service, (request) => {
       context.authority.assertAdmin();
       const reply = renameHost(context, request);
-      context.names?.updateHostName();
       saveNicknames();
       return reply;
     }),

@@ -12,7 +12,6 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import { cacheResult } from '../../lib/core/promises.ts';
 import type { DataPlaneStatus } from '../../lib/core/protocol-status.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
-import type { MulticastFloodReason } from './local-listeners.ts';
 import { MulticastTable } from './multicast-table.ts';
 import { buildMulticastReport, registerMulticastMetrics } from './status.ts';
 
@@ -29,7 +28,7 @@ interface DataPlane {
 export function startMulticast(
   context: FeatureContext,
   { dataPlane }: { dataPlane: DataPlane },
-): MulticastService {
+): void {
   const { attachments, env, host, mesh } = context;
   const service = new MulticastService(context, dataPlane.sleeve);
   const nameWorkloads = async () =>
@@ -54,7 +53,6 @@ export function startMulticast(
       return { multicast: buildMulticastReport({ status, workloads }, streams, ports, nicknameOf) };
     },
   });
-  return service;
 }
 
 class MulticastService {
@@ -63,7 +61,7 @@ class MulticastService {
   #timer: NodeJS.Timeout | undefined;
   #isStopped = false;
 
-  constructor({ localPeer, mesh, env, scope }: FeatureContext, sleeve: SleeveTransport) {
+  constructor({ localPeer, mesh, host, env, scope }: FeatureContext, sleeve: SleeveTransport) {
     const { peers } = mesh.topology;
     this.#env = env;
     this.table = new MulticastTable(
@@ -71,7 +69,7 @@ class MulticastService {
       {
         records: mesh.records,
         hosts: () => peers.keys(),
-        uidOf: (host) => peers.get(host)?.uid ?? null,
+        uidOf: (peer) => peers.get(peer)?.uid ?? null,
         dataPlane: sleeve,
       },
       env.clock.nowMs(),
@@ -79,16 +77,14 @@ class MulticastService {
     mesh.onPeersChanged(() => this.table.handlePeersChanged());
     sleeve.onSnoopingEvent = (message) =>
       this.#run((nowMs) => this.table.handleMessage(message, nowMs));
-    this.#setTimer();
+    env.scheduler.follow('the multicast subscriptions', () => {
+      const reason = host.hasLegacyContainers ? 'legacy-containers' : null;
+      this.#run((nowMs) => this.table.setReceiveAllGroups(reason, nowMs));
+    });
     scope.add('multicast groups', () => {
       this.#isStopped = true;
       clearTimeout(this.#timer);
     });
-  }
-
-  /** See `MulticastTable.setReceiveAllGroups`. */
-  setReceiveAllGroups(reason: MulticastFloodReason | null): void {
-    this.#run((nowMs) => this.table.setReceiveAllGroups(reason, nowMs));
   }
 
   #run(input: (nowMs: number) => void): void {

@@ -133,6 +133,8 @@ export class MulticastTable {
     if (this.#localListeners.nextTimeoutMs() <= nowMs) {
       this.#localListeners.handleTimeout(nowMs);
       this.#handleLocalListenersChanged(nowMs);
+      // A timeout starts no burst of changes, so an idle router need not wake up again to collect.
+      this.#publishAtMs = nowMs;
     }
     if (this.#publishAtMs !== null && this.#publishAtMs <= nowMs) this.#publish(nowMs);
   }

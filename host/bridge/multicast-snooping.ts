@@ -12,6 +12,7 @@
  *
  * Source: net/bridge/br_multicast.c in the kernel, RFC 4541.
  */
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { isWorkloadBridgePort } from '../linux/interface-names.ts';
 import type { LinkState, NetworkConfigChange } from '../linux/link-state.ts';
 import { isLegacyPort } from './bridge-plan.ts';
@@ -30,7 +31,7 @@ type Port = Pick<LinkState, 'name' | 'alias' | 'master' | 'isMulticastRouter'>;
 export class MulticastSnooping {
   #disabledSinceMs: number | null = null;
   /** Whether the bridge has containers that were attached by Weave Net 2. */
-  hasLegacyContainers = false;
+  readonly hasLegacyContainers = new OwnedFact(false);
 
   /**
    * Returns the changes needed to keep snooping working. Call this every few seconds with all of
@@ -42,7 +43,7 @@ export class MulticastSnooping {
     nowMs: number,
   ): NetworkConfigChange[] {
     const ports = links.filter(({ master }) => master === name);
-    this.hasLegacyContainers = ports.some(isLegacyPort);
+    this.hasLegacyContainers.value = ports.some(isLegacyPort);
     const changes: NetworkConfigChange[] = ports
       .filter((port) => !port.isMulticastRouter && needsAllGroups(port))
       .map((port) => ({ setLink: port.name, isMulticastRouter: true }));

@@ -1,7 +1,7 @@
 /** Detects that a link has flapped or was replaced, even if that happened between two checks. */
 import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
-interface PortHistory {
+export interface PortHistory {
   /** An interface that replaces another may have the same name, but has a new index. */
   readonly index: number;
   /**

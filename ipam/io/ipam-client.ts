@@ -223,6 +223,11 @@ export class IpamClient {
     this.#runner.run((nowMs) => this.#allocator.recordUnmanaged(unmanaged, nowMs));
   }
 
+  get hasUnmanagedAddresses(): boolean {
+    dependOn(this.#runner, 'conflicts');
+    return this.#allocator.unmanagedAddresses().length > 0;
+  }
+
   /**
    * Probes all known unmanaged addresses again, and forgets those that no longer answer.
    * @param findAllOwners Returns the MAC addresses that answer ARP probes for an address.
@@ -375,6 +380,7 @@ export class IpamClient {
   }
 
   list(): readonly AllocatedAddresses[] {
+    dependOn(this.#runner, 'allocations');
     return this.#allocator
       .list()
       .map((owned) => ({ ...owned, cidrs: owned.cidrs.map(fromNumericIpv4Cidr) }));
@@ -421,7 +427,9 @@ export class IpamClient {
     return this.#allocator.status(this.#deps.clock.nowMs());
   }
 
+  /** A fact that any input to the allocator may change. */
   localConflicts(): LocalConflictStatus {
+    dependOn(this.#runner, 'conflicts');
     return this.#allocator.localConflicts();
   }
 

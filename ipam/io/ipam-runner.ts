@@ -256,6 +256,7 @@ export class IpamRunner {
     } finally {
       this.#drainActions();
       this.#setTimer();
+      announce(this, 'conflicts');
     }
   }
 
@@ -279,6 +280,7 @@ export class IpamRunner {
       else this.#actionsAwaitingSave.push({ action, stallCount: this.#stallCount });
       if (action.type === 'persist' && action.change.stateWithoutAllocations !== null)
         announce(this, 'ring');
+      if (action.type === 'persist') announce(this, 'allocations');
       if (action.type === 'arrived') this.#isConflictCheckResultPending = action.strays.length > 0;
       action = this.#allocator.pollAction();
     }

@@ -21,6 +21,7 @@ import { DEFAULT_IPAM_TUNING } from '../../ipam/tuning.ts';
 import { errorCode, RequestError } from '../../lib/core/errors.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip } from '../../lib/core/ip.ts';
 import { formatIpv4, type Ipv4, toIpv4Cidr } from '../../lib/core/numeric-ipv4.ts';
+import { Scope } from '../../lib/core/scope.ts';
 import { explainLocalMemberStatus, isRevokedStatus } from '../../lib/health/connection-problems.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import type { Mesh } from '../../mesh/mesh.ts';
@@ -41,6 +42,8 @@ import type { IpamConfig } from './options.ts';
  * a device uses although no allocator assigned it.
  */
 const UNMANAGED_CHECK_INTERVAL_MS = 30_000;
+/** How often to check whether a duplicate address has left its workload, which no event reports. */
+const DUPLICATE_CHECK_INTERVAL_MS = 5_000;
 
 type ProbingContext = RegistryContext & { readonly arpProber: ArpAddressProber };
 
@@ -68,8 +71,7 @@ export class AddressService {
   readonly #context: ProbingContext;
   readonly #store: IpamFileStore;
   readonly #config: IpamConfig;
-  #stopChecks: () => void = () => {};
-  #lastUnmanagedCheckMs = 0;
+  readonly #checks: Scope;
   /**
    * The addresses of local workloads that turned out to be in a range owned by another peer. These
    * workloads are waiting to be given new addresses.
@@ -93,6 +95,7 @@ export class AddressService {
     const { clock, random, log } = context.env;
     this.#context = context;
     this.#config = config;
+    this.#checks = new Scope(log);
     this.keepsSources = context.config.noMasqLocal;
     this.defaultSubnet = config.defaultSubnet;
     this.universe = config.universe;
@@ -158,7 +161,7 @@ export class AddressService {
    */
   async start(): Promise<void> {
     const { mesh, host, hostDeps, workloads } = this.#context;
-    const { scheduler, health } = this.#context.env;
+    const { health } = this.#context.env;
     const snapshot = this.#store.load();
     this.#mayHaveLostRing = this.#context.peers.hasStoredPeers && !snapshot?.ring?.entries.length;
     const storedOwners = getStoredAddressOwners(
@@ -174,7 +177,7 @@ export class AddressService {
     this.runner.start(snapshot, claims, mesh.registerChannel(this.runner.channel));
     workloads.setActionHandlers({ addresses: this.client });
     const watched = this.client.list().filter((holder) => holder.watched);
-    await workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
+    workloads.begin(new Map(watched.map(({ ident }) => [ident, ports.get(ident) ?? null])));
     // Defer the call, because the mesh invokes this callback while it is still updating its state.
     // One call covers a burst of changes, because the allocator rereads the whole topology.
     let isScheduled = false;
@@ -189,8 +192,32 @@ export class AddressService {
     mesh.onPeersChanged(scheduleRefresh);
     this.#context.members?.subscribe(scheduleRefresh);
     health.watch(() => this.client.listProblems());
-    this.#stopChecks = scheduler.every(5000, 'address check', () => this.#check());
+    this.#startChecks();
     this.#context.scope.add('allocator', () => this.stop());
+  }
+
+  #startChecks(): void {
+    const { env, host, arpProber } = this.#context;
+    const { client } = this;
+    const follower = env.scheduler.follow('the allocation range', () => {
+      this.#saveRange();
+      if (this.keepsSources) host.facts.unmasqueradedRanges.value = this.#listLocalRanges();
+    });
+    this.#checks.add('allocation range', () => follower.stop());
+    const probeWhile = (isNeeded: () => boolean, ms: number, name: string, run: () => unknown) =>
+      this.#checks.add(name, env.scheduler.everyWhile(isNeeded, ms, name, run));
+    probeWhile(
+      () => client.localConflicts().duplicates.length > 0,
+      DUPLICATE_CHECK_INTERVAL_MS,
+      'duplicate addresses',
+      () => this.#releaseMovedAddresses(),
+    );
+    probeWhile(
+      () => client.hasUnmanagedAddresses,
+      UNMANAGED_CHECK_INTERVAL_MS,
+      'unmanaged addresses',
+      () => client.reprobeUnmanaged((address) => arpProber.findAllOwners(address)),
+    );
   }
 
   /**
@@ -233,7 +260,7 @@ export class AddressService {
   }
 
   async stop(): Promise<void> {
-    this.#stopChecks();
+    await this.#checks.stop();
     this.#saveRange();
     await this.runner.stop();
     await this.#store.close();
@@ -270,7 +297,6 @@ export class AddressService {
    */
   async #releaseMovedAddresses(): Promise<void> {
     const { duplicates } = this.client.localConflicts();
-    if (duplicates.length === 0) return;
     const { host, hostDeps } = this.#context;
     const { log } = this.#context.env;
     const used = await findConfiguredAddresses(host, hostDeps.ipv6Mapping);
@@ -287,14 +313,6 @@ export class AddressService {
     }
   }
 
-  async #checkUnmanagedAddresses(): Promise<void> {
-    const { arpProber } = this.#context;
-    const { clock } = this.#context.env;
-    if (clock.nowMs() - this.#lastUnmanagedCheckMs < UNMANAGED_CHECK_INTERVAL_MS) return;
-    this.#lastUnmanagedCheckMs = clock.nowMs();
-    await this.client.reprobeUnmanaged((address) => arpProber.findAllOwners(address));
-  }
-
   #saveRange(): void {
     const { store } = this.#context;
     const isInRange = ({ address }: Cidr): boolean => cidrContains(this.#config.universe, address);
@@ -305,25 +323,20 @@ export class AddressService {
     if (!isDeepStrictEqual(range, store.state.range)) store.update({ range });
   }
 
-  async #check(): Promise<void> {
-    this.#saveRange();
-    await this.#releaseMovedAddresses();
-    await this.#checkUnmanagedAddresses();
-    if (!this.keepsSources) return;
+  #listLocalRanges(): string[] {
     const localRanges = this.client
       .status()
       .entries.filter(({ peer }) => peer === this.#context.localPeer);
     // Convert each locally owned IPAM range to its first and last address. The last address cannot
     // wrap around, because the status report splits a wrapping range in two.
-    const { host, hostDeps } = this.#context;
-    const ranges = localRanges.flatMap(({ token, size }) => {
+    const { hostDeps } = this.#context;
+    return localRanges.flatMap(({ token, size }) => {
       const ends = [token, token + size - 1].map((end) => {
         return { address: formatIpv4(end as Ipv4), prefixLength: 32 };
       });
       const ipv6Mapping = ends.flatMap((end) => hostDeps.ipv6Mapping.toIpv6(end) ?? []);
       return [ends, ipv6Mapping].filter(({ length }) => length > 0).map(rangeText);
     });
-    host.facts.unmasqueradedRanges.value = ranges;
   }
 }
 

@@ -5,6 +5,7 @@
  * directory, and this service replays them later.
  */
 
+import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import * as z from 'zod';
 import {
@@ -21,6 +22,7 @@ import {
   removeSpooledRequest,
 } from '../../lib/api/io/cni-spool.ts';
 import { errorFields } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
@@ -59,6 +61,8 @@ export class CniService {
   readonly #podNetwork: PodNetwork;
   readonly #commands: CniCommandHandler;
   readonly #spoolDirectory: string;
+  /** Whether the spool directory exists, which it does only on a host that has had pods. */
+  readonly #hasSpool = new OwnedFact(false);
   readonly #queue = new SerialQueue();
   readonly #replaying: WatchedOperation;
 
@@ -87,7 +91,10 @@ export class CniService {
     await this.#drain();
     // Keep polling the spool directory after startup. A CNI plugin process may have failed to
     // connect just before the router started, and may still be writing its request to disk.
-    this.#context.env.scheduler.every(5000, 'replay spooled CNI requests', () => this.#drain());
+    const { env, kubernetes } = this.#context;
+    this.#hasSpool.value = kubernetes !== null || existsSync(this.#spoolDirectory);
+    const hasSpool = (): boolean => this.#hasSpool.value;
+    env.scheduler.everyWhile(hasSpool, 5000, 'replay spooled CNI requests', () => this.#drain());
     await this.#releaseAfterReboot();
   }
 
@@ -177,6 +184,7 @@ export class CniService {
   #prepareSpool(): void {
     try {
       createSpoolDirectory(this.#spoolDirectory);
+      this.#hasSpool.value = true;
     } catch (error) {
       const fields = errorFields(error);
       this.#context.env.log.warn(

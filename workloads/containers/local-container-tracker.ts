@@ -4,10 +4,13 @@
  * missed events share one code path.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import type { DnsNameTable } from '../../dns/name-table.ts';
 import { parseComposeReplica, REPLICATED_LABEL } from '../../lib/core/compose-labels.ts';
 import { isContainerId } from '../../lib/core/containers.ts';
 import { errorText } from '../../lib/core/errors.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { RateLimitedLog } from '../../lib/core/log.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { SerialQueue } from '../../lib/core/promises.ts';
@@ -23,6 +26,11 @@ import type { ContainerDirectory } from './container-directory.ts';
 const KILL_MS = 5_000;
 /** The interval between scans for address changes that no event reports, like `ip address add`. */
 const ADDRESS_SCAN_INTERVAL_MS = 60_000;
+/**
+ * The longest time from a change to the check. The check is not immediate, because a container is
+ * inspected before it counts as attached, and a burst of starts should share one scan.
+ */
+const CHECK_INTERVAL_MS = 1000;
 
 interface TrackerContext extends RegistryContext {
   readonly containers: ContainerDirectory;
@@ -43,6 +51,7 @@ export class LocalContainerTracker implements WorkloadListener {
   /** The IPv4 addresses by container ID, as of the last scan of the bridge's ports. */
   #cidrs = new Map<string, string[]>();
   #nextScanMs = 0;
+  #scannedPorts: readonly number[] | null = null;
   /** The attached containers that have been inspected since they last may have changed. */
   readonly #upToDate = new Set<string>();
   /**
@@ -74,6 +83,21 @@ export class LocalContainerTracker implements WorkloadListener {
     this.#publish();
   }
 
+  start(): void {
+    const { scheduler } = this.#context.env;
+    const check = () => this.check().finally(() => announce(this));
+    scheduler.everyWhile(() => this.#needsCheck(), CHECK_INTERVAL_MS, 'container check', check);
+  }
+
+  #needsCheck(): boolean {
+    dependOn(this);
+    return (
+      this.#isScanDue() ||
+      hasPassed(this.#context.env.clock, Math.min(...this.#stoppingUntilMs.values())) ||
+      this.#listDetached().length + this.#listOutdated().length > 0
+    );
+  }
+
   /**
    * Inspects a container and publishes its summary. Await this before registering the container's
    * names, or it would be in DNS answers while it is still starting. It never rejects.
@@ -99,6 +123,8 @@ export class LocalContainerTracker implements WorkloadListener {
       const fields = { container: id.slice(0, 12), error: errorText(error) };
       this.#log.warn('inspect', text, fields, this.#context.env.clock.nowMs());
       return false;
+    } finally {
+      announce(this);
     }
   }
 
@@ -125,35 +151,46 @@ export class LocalContainerTracker implements WorkloadListener {
     if (this.#summaries.has(id) || this.#upToDate.has(id)) void this.refresh(id, event);
   }
 
-  async handlePortsChanged(): Promise<void> {
-    this.#nextScanMs = 0;
-  }
-
   async handleContainersListed(): Promise<void> {
     this.#upToDate.clear();
+    announce(this);
   }
 
-  /** Adds and removes the containers that were attached or detached. Call this every second. */
+  /** Adds and removes the containers that were attached or detached. */
   async check(): Promise<void> {
-    const { workloads, env } = this.#context;
-    for (const id of new Set([...this.#summaries.keys(), ...this.#upToDate])) {
-      if (this.#isAttached(id) || this.#isStopped(id)) continue;
+    for (const id of this.#listDetached()) {
       // An exit can remove the port before the engine reports it, so ask the engine which it was.
       if (this.#summaries.has(id) && !(await this.#inspect(id))) continue;
       if (!this.#isAttached(id) && !this.#isStopped(id)) this.#remove(id);
     }
     for (const [id, untilMs] of this.#stoppingUntilMs) {
-      if (env.clock.nowMs() < untilMs) continue;
+      if (this.#context.env.clock.nowMs() < untilMs) continue;
       this.#stoppingUntilMs.delete(id);
       this.#upToDate.delete(id);
     }
+    for (const id of this.#listOutdated()) await this.refresh(id);
+    if (this.#isScanDue()) await this.#scanAddresses();
+  }
+
+  #listDetached(): string[] {
+    const known = new Set([...this.#summaries.keys(), ...this.#upToDate]);
+    return [...known].filter((id) => !this.#isStopped(id) && !this.#isAttached(id));
+  }
+
+  /** Returns the containers that must be inspected, and whose engine is reachable. */
+  #listOutdated(): string[] {
+    const { workloads } = this.#context;
     const attached = workloads.registry.attachedWorkloads().map(({ id }) => id);
-    for (const id of new Set([...this.#summaries.keys(), ...attached])) {
-      if (this.#upToDate.has(id) || !isContainerId(id)) continue;
-      if (workloads.containerState(id) !== null) await this.refresh(id);
-    }
-    if (this.#summaries.size > 0 && env.clock.nowMs() >= this.#nextScanMs)
-      await this.#scanAddresses();
+    return [...new Set([...this.#summaries.keys(), ...attached])].filter(
+      (id) => !this.#upToDate.has(id) && isContainerId(id) && workloads.containerState(id) !== null,
+    );
+  }
+
+  #isScanDue(): boolean {
+    const { workloads, env } = this.#context;
+    if (this.#summaries.size === 0) return false;
+    const hasNewPorts = workloads.bridgePorts.value !== this.#scannedPorts;
+    return hasNewPorts || hasPassed(env.clock, this.#nextScanMs);
   }
 
   /**
@@ -177,6 +214,7 @@ export class LocalContainerTracker implements WorkloadListener {
   async #scanAddresses(): Promise<void> {
     const { host, workloads, env } = this.#context;
     this.#nextScanMs = env.clock.nowMs() + ADDRESS_SCAN_INTERVAL_MS;
+    this.#scannedPorts = workloads.bridgePorts.value;
     // If the scan fails, unknown addresses are better than outdated ones.
     const attachments = await host.attachments().catch(() => []);
     const ports = workloads.registry.ports();
@@ -187,7 +225,7 @@ export class LocalContainerTracker implements WorkloadListener {
       if (id === undefined) continue;
       found.set(id, [...(found.get(id) ?? []), ...cidrs.filter((cidr) => !cidr.includes(':'))]);
     }
-    if (JSON.stringify([...found]) === JSON.stringify([...this.#cidrs])) return;
+    if (isDeepStrictEqual(found, this.#cidrs)) return;
     this.#cidrs = found;
     this.#publish();
   }

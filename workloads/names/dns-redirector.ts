@@ -15,15 +15,16 @@ import type { DnsServer } from '../../dns/io/dns-server.ts';
 import type { DnsTransport } from '../../dns/io/query-upstream.ts';
 import { listRedirectedAddresses } from '../../host/firewall/dns-redirect-rules.ts';
 import { MARKS } from '../../host/firewall/layout.ts';
-import type { DnsEndpoint } from '../../host/firewall/ruleset-input.ts';
+import type { DnsEndpoint, DnsRedirect } from '../../host/firewall/ruleset-input.ts';
 import { errorFields } from '../../lib/core/errors.ts';
+import { announce, dependOn, derive, OwnedFact, untracked } from '../../lib/core/facts.ts';
+import type { Follower } from '../../lib/core/io/follower.ts';
 import { type Ip, isIpv6, parseIp } from '../../lib/core/ip.ts';
-import { SerialQueue } from '../../lib/core/promises.ts';
 import { openInetSocket } from '../../lib/sys/inet-socket.ts';
 import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
 import type { AddressService } from '../addresses/address-service.ts';
 import type { RegistryContext } from '../registry/registry-runner.ts';
-import { DnsFlowSweeper } from './dns-flow-sweeper.ts';
+import { type DnsFlowRouting, DnsFlowSweeper } from './dns-flow-sweeper.ts';
 import type { DnsConfig } from './options.ts';
 
 /** The kernel does not announce new sockets, so they are polled. */
@@ -53,11 +54,16 @@ const endpointsOf = (addresses: readonly string[]): DnsEndpoint[] =>
   addresses.flatMap((address) => TRANSPORTS.map((protocol) => ({ address, protocol })));
 
 export class DnsRedirector {
-  /** The overlay endpoints at which every query is known to reach the router's server. */
-  exclusive: readonly DnsEndpoint[] = [];
+  readonly #exclusive = new OwnedFact<readonly DnsEndpoint[]>([]);
   readonly #context: RedirectorContext;
   readonly #server: Pick<DnsServer, 'addresses' | 'port' | 'refresh'>;
-  readonly #queue = new SerialQueue();
+  readonly #overlayAddresses = derive(() => {
+    const { addresses } = this.#server;
+    return listHostInterfaceAddresses().flatMap(({ interfaceName, address }) =>
+      interfaceName === this.#context.config.bridge && addresses.includes(address) ? address : [],
+    );
+  });
+  #follower: Follower | null = null;
   readonly #flows = new DnsFlowSweeper(
     (address) => !!this.#context.ipam?.client.findOwner(address),
   );
@@ -66,7 +72,8 @@ export class DnsRedirector {
   #opened: readonly DnsEndpoint[] = [];
   /** The redirected endpoints on which another server listens. */
   #taken: readonly DnsEndpoint[] = [];
-  #isStopped = false;
+  /** How the kernel routes new flows, or null if it does not redirect them. */
+  #routing: DnsFlowRouting | null = null;
 
   constructor(
     context: RedirectorContext,
@@ -76,27 +83,32 @@ export class DnsRedirector {
     this.#server = server;
   }
 
+  /** The overlay endpoints at which every query is known to reach the router's server. A fact. */
+  get exclusive(): readonly DnsEndpoint[] {
+    return this.#exclusive.value;
+  }
+
   async start(): Promise<void> {
     const { env, scope } = this.#context;
-    await this.update();
-    const stop = env.scheduler.every(CHECK_INTERVAL_MS, 'DNS redirect', () => this.#enqueue());
+    const follower = env.scheduler.follow('the DNS redirect', () => this.#update());
+    this.#follower = follower;
+    const stop = env.scheduler.every(CHECK_INTERVAL_MS, 'other DNS servers', () => this.#poll());
     scope.add('DNS redirect check', () => {
-      this.#isStopped = true;
+      void follower.stop();
       stop();
     });
+    await this.settle();
   }
 
   setGuard(guard: OtherDnsServerGuard): void {
     this.#guard = guard;
-    void this.update();
+    announce(this);
   }
 
-  /** Brings the kernel up to date now, instead of at the next check, which repeats a failure. */
-  update(): Promise<void> {
-    return this.#enqueue().catch((error: unknown) => {
-      const text = 'failed to redirect DNS queries to the DNS server';
-      this.#context.env.log.error(text, errorFields(error));
-    });
+  /** Looks for other servers now, and waits for the kernel. A failure is retried and reported. */
+  async settle(): Promise<void> {
+    announce(this);
+    await this.#follower?.settle().catch(() => {});
   }
 
   /** Returns whether `connect` reaches another DNS server at one of the redirected addresses. */
@@ -111,45 +123,64 @@ export class DnsRedirector {
     return openInetSocket(transport, ANY_SOURCE, transport === 'tcp' ? remote : undefined, mark);
   }
 
-  #enqueue(): Promise<void> {
-    return this.#queue.run('', () => this.#update());
+  #poll(): void {
+    const hasChanged = this.#findOtherServers();
+    if (this.#follower?.isSettled) this.#forgetFlows();
+    // The guard reads the kernel's tables, so its answers can change without an event. The
+    // firewall drops a redirect that the kernel rejects, and tries it again later.
+    const isSteady = this.#taken.length === 0 && this.#routing && this.#context.host.redirectsDns;
+    if (hasChanged || !isSteady) announce(this);
   }
 
   async #update(): Promise<void> {
-    if (this.#isStopped) return;
-    const { config, dns, host } = this.#context;
-    const { addresses, port } = this.#server;
-    const redirect = { addresses, port, clientPort: dns.listen.clientPort };
-    this.#findOtherServers(listRedirectedAddresses(redirect));
-    const onOverlay = listHostInterfaceAddresses().flatMap(({ interfaceName, address }) =>
-      interfaceName === config.bridge && addresses.includes(address) ? address : [],
-    );
+    const { host } = this.#context;
+    dependOn(this);
+    this.#findOtherServers();
+    const redirect = this.#redirect;
+    const onOverlay = this.#overlayAddresses.value;
     const taken = this.#taken.filter(({ address }) => onOverlay.includes(address));
     const yielded = taken.length > 0 && this.#guard?.mayYield() !== false ? taken : [];
     const exclusive = endpointsOf(onOverlay).filter((each) => !has(yielded, each));
 
-    await this.#setExclusive(this.exclusive.filter((each) => has(exclusive, each)));
+    const kept = untracked(() => this.exclusive).filter((each) => has(exclusive, each));
+    await untracked(() => this.#setExclusive(kept));
     if (this.#isStopped) return;
     host.facts.dnsRedirect.value = { ...redirect, yielded };
     await host.settleFirewall();
     const isInForce = host.redirectsDns;
-    if (isInForce && port !== redirect.clientPort) this.#forgetFlows(onOverlay, yielded);
+    const isRedirected = isInForce && redirect.port !== redirect.clientPort;
+    const before = this.#routing;
+    this.#routing = isRedirected ? this.#describeRouting(redirect, onOverlay, yielded) : null;
+    if (!isDeepStrictEqual(before, this.#routing)) this.#forgetFlows();
     await this.#setExclusive(isInForce ? exclusive : []);
   }
 
-  #findOtherServers(redirected: readonly string[]): void {
+  get #isStopped(): boolean {
+    return this.#follower?.isStopped === true;
+  }
+
+  get #redirect(): Omit<DnsRedirect, 'yielded'> {
+    const { addresses, port } = this.#server;
+    return { addresses, port, clientPort: this.#context.dns.listen.clientPort };
+  }
+
+  /** Returns whether they have changed. */
+  #findOtherServers(): boolean {
+    const redirected = listRedirectedAddresses(this.#redirect);
     const before = this.#taken;
     this.#taken = (redirected.length === 0 ? [] : TRANSPORTS).flatMap((protocol) =>
       redirected
         .filter(readPortListeners(protocol, this.#context.dns.listen.clientPort))
         .map((address) => ({ address, protocol })),
     );
+    if (isDeepStrictEqual(before, this.#taken)) return false;
     // The other server may be one of the upstream resolvers.
-    if (!isDeepStrictEqual(before, this.#taken)) void this.#server.refresh();
+    untracked(() => void this.#server.refresh());
+    return true;
   }
 
   async #setExclusive(exclusive: readonly DnsEndpoint[]): Promise<void> {
-    this.exclusive = exclusive;
+    this.#exclusive.value = exclusive;
     if (isDeepStrictEqual(exclusive, this.#opened) || this.#isStopped) return;
     // Until the guard has confirmed the change, either list may be in force.
     const isClosing = this.#opened.some((each) => !has(exclusive, each));
@@ -159,19 +190,24 @@ export class DnsRedirector {
     this.#opened = exclusive;
   }
 
-  #forgetFlows(addresses: readonly string[], yielded: readonly DnsEndpoint[]): void {
-    const { dns, env } = this.#context;
-    const overUdp = yielded.flatMap(({ address, protocol }) => (protocol === 'udp' ? address : []));
+  #describeRouting(
+    { port, clientPort }: DnsRedirect,
+    addresses: readonly string[],
+    endpoints: readonly DnsEndpoint[],
+  ): DnsFlowRouting {
+    const yielded = endpoints.flatMap(({ address, protocol }) =>
+      protocol === 'udp' ? address : [],
+    );
+    const admissionVersion = yielded.length === 0 ? 0 : (this.#guard?.admissionVersion() ?? 0);
+    return { addresses, yielded, port, clientPort, admissionVersion };
+  }
+
+  #forgetFlows(): void {
     try {
-      this.#flows.sweep({
-        addresses,
-        yielded: overUdp,
-        port: this.#server.port,
-        clientPort: dns.listen.clientPort,
-        admissionVersion: overUdp.length === 0 ? 0 : (this.#guard?.admissionVersion() ?? 0),
-      });
+      if (this.#routing !== null) this.#flows.sweep(this.#routing);
     } catch (error) {
-      env.log.warn('failed to delete the conntrack entries of DNS clients', errorFields(error));
+      const text = 'failed to delete the conntrack entries of DNS clients';
+      this.#context.env.log.warn(text, errorFields(error));
     }
   }
 }

@@ -11,9 +11,10 @@ import {
   replaceManagedHostsLines,
 } from '../../lib/core/etc-hosts/host-entries.ts';
 import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { editFile } from '../../lib/core/io/edit-file.ts';
 import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.ts';
-import { cidrContains, formatCidr, networkOf, parseIp } from '../../lib/core/ip.ts';
+import { cidrContains, networkOf, parseIp } from '../../lib/core/ip.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { HostDnsNameEntry } from './dns-report.ts';
 import type { HostDnsNameRegistrar } from './host-name-registrar.ts';
@@ -22,16 +23,16 @@ import { SplitDns, systemdResolved } from './split-dns.ts';
 
 /** How often to look whether another program has rewritten /etc/hosts. */
 const HOSTS_FILE_CHECK_MS = 10_000;
+/** The delay after /etc/hosts could not be written. */
+const HOSTS_FILE_RETRY_MS = 500;
+/** How often to look whether systemd-resolved has started, or has lost the settings. */
+const SPLIT_DNS_CHECK_MS = 2_000;
 
 export class HostDnsConfigurator {
   readonly #context: NameContext;
   readonly #hostsFile: HostsFile | null;
   readonly #splitDns: SplitDns | null;
-  #stopTimer: () => void = () => {};
-  /** The cached lines for /etc/hosts, and the hosts and exposed networks that they came from. */
-  #hostsLines: { hosts: readonly HostDnsNameEntry[]; networks: string; lines: string[] } | null =
-    null;
-  #nextHostsFileCheckMs = 0;
+  readonly #stops: (() => unknown)[] = [];
 
   constructor(context: NameContext) {
     const { config, dns, env } = context;
@@ -53,16 +54,23 @@ export class HostDnsConfigurator {
    */
   start(server: NameServer, hostNames: HostDnsNameRegistrar | null): void {
     const { env, scope } = this.#context;
-    // Remove any /etc/hosts entries that the router added before it restarted with `--no-expose`.
-    let needsCleanup = hostNames === null && this.#hostsFile?.write([]) === false;
-    this.#stopTimer = env.scheduler.every(500, "the host's resolver", () => {
-      this.#updateSplitDns(server);
-      if (hostNames !== null) this.#updateHostsFile(hostNames.list());
-      if (needsCleanup) needsCleanup = this.#hostsFile?.write([]) === false;
-    });
+    const follow = (name: string, run: () => void): void => {
+      const follower = env.scheduler.follow(name, run);
+      this.#stops.push(() => follower.stop());
+    };
+    follow(HOSTS_FILE, () => this.#updateHostsFile(hostNames));
+    const splitDns = this.#splitDns;
+    if (splitDns !== null) {
+      const check = (): void => {
+        const address = server.addressForHostResolver();
+        if (address !== null) void splitDns.check(address);
+      };
+      follow('split DNS', check);
+      this.#stops.push(env.scheduler.every(SPLIT_DNS_CHECK_MS, 'split DNS', check));
+    }
     scope.add("the host's resolver", () => {
-      this.#stopTimer();
-      return this.#splitDns?.settled();
+      this.#stop();
+      return splitDns?.settled();
     });
   }
 
@@ -72,33 +80,34 @@ export class HostDnsConfigurator {
    */
   withdraw(): void {
     void this.#splitDns?.withdraw();
-    this.#stopTimer();
+    this.#stop();
     this.#hostsFile?.write([]);
   }
 
-  #updateSplitDns(server: NameServer): void {
-    if (this.#splitDns === null) return;
-    const address = server.addressForHostResolver();
-    if (address !== null) void this.#splitDns.check(address);
+  #stop(): void {
+    for (const stop of this.#stops.splice(0)) stop();
   }
 
-  #updateHostsFile(hosts: readonly HostDnsNameEntry[]): void {
-    if (this.#hostsFile === null) return;
+  #updateHostsFile(hostNames: HostDnsNameRegistrar | null): void {
+    // Remove any entries that the router added before it restarted with `--no-expose`.
+    const lines = hostNames === null ? [] : this.#listLines(hostNames.list());
+    if (this.#hostsFile === null || lines === null) return;
+    const { clock } = this.#context.env;
+    if (!this.#hostsFile.write(lines)) hasPassed(clock, clock.nowMs() + HOSTS_FILE_RETRY_MS);
+    else if (hostNames !== null) hasPassed(clock, clock.nowMs() + HOSTS_FILE_CHECK_MS);
+  }
+
+  /**
+   * Returns null until this host has registered its own DNS name. Shortly after a restart, the list
+   * of hosts is still incomplete.
+   */
+  #listLines(hosts: readonly HostDnsNameEntry[]): string[] | null {
     const exposed = this.#context.host.exposedCidrs().map(networkOf);
     const isNamed = hosts.some(({ peer }) => peer === this.#context.localPeer);
-    // Do not rewrite /etc/hosts until this host has registered its own DNS name. Shortly after a
-    // restart, the list of hosts is still incomplete.
-    if (exposed.length > 0 && !isNamed) return;
-    const networks = exposed.map(formatCidr).join();
-    const nowMs = this.#context.env.clock.nowMs();
-    if (this.#hostsLines?.hosts !== hosts || this.#hostsLines.networks !== networks) {
-      const lines = hosts
-        .filter(({ address }) => exposed.some((network) => cidrContains(network, parseIp(address))))
-        .map(({ address, hostname }) => formatHostsLine(address, hostname));
-      this.#hostsLines = { hosts, networks, lines };
-    } else if (nowMs < this.#nextHostsFileCheckMs) return;
-    const isWritten = this.#hostsFile.write(this.#hostsLines.lines);
-    this.#nextHostsFileCheckMs = isWritten ? nowMs + HOSTS_FILE_CHECK_MS : 0;
+    if (exposed.length > 0 && !isNamed) return null;
+    return hosts
+      .filter(({ address }) => exposed.some((network) => cidrContains(network, parseIp(address))))
+      .map(({ address, hostname }) => formatHostsLine(address, hostname));
   }
 }
 

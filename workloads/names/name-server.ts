@@ -10,6 +10,7 @@ import type { DnsNameRegistry } from '../../dns/name-registry.ts';
 import { toReverseLookupName } from '../../dns/record-data.ts';
 import { cidrListIncludesCidr, formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import { RequestError } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import type { ResolvConfSettings } from '../../lib/core/io/netns-resolv-conf.ts';
 import {
   type Cidr,
@@ -43,6 +44,9 @@ export interface NameContext extends RegistryContext {
   readonly localContainers: LocalContainerTracker;
 }
 
+/** A scan searches every namespace, so a burst of new ports shares one. */
+const SCAN_INTERVAL_MS = 1000;
+
 export class NameServer {
   readonly queryDurations = createQueryDurationHistogram();
   readonly selectReplicas: ReplicaSelector = (entries) =>
@@ -54,6 +58,8 @@ export class NameServer {
   #networks: readonly Cidr[] = [];
   /** The subnets of each workload, by the index of its bridge port. */
   #networksByPort: ReadonlyMap<number, readonly Cidr[]> = new Map();
+  /** The bridge's ports when `#networksByPort` was last updated. */
+  readonly #scannedPorts = new OwnedFact<readonly number[] | null>(null, Object.is);
   #isAvoided: (address: Ip) => boolean = () => false;
   #isOverlayOnly: (client: Ip) => boolean = () => false;
 
@@ -72,7 +78,6 @@ export class NameServer {
         isOverlayOnly: (client) => this.#isOverlayOnly(parseClient(client)),
         onAnswered: (durationMs) => this.queryDurations.observe(durationMs / 1000),
         overlayNetworks: () => this.#networks,
-        onListenAddressesChanged: () => void this.redirector.update(),
         otherServers: {
           has: (address) => this.redirector.hasOtherServer(address),
           connect: (address, transport) => this.redirector.connect(address, transport),
@@ -88,6 +93,15 @@ export class NameServer {
    * @throws {WeaveError} If the server cannot start.
    */
   async start(): Promise<void> {
+    const { env, scope, workloads } = this.#context;
+    const isOutdated = (): boolean => {
+      // Without ports, the bridge is being repaired.
+      const ports = workloads.bridgePorts.value;
+      return ports.length > 0 && ports !== this.#scannedPorts.value;
+    };
+    const scan = () => this.#scanNewPorts(this.#listPortsInRange());
+    const name = 'subnets of workloads';
+    scope.add(name, env.scheduler.everyWhile(isOutdated, SCAN_INTERVAL_MS, name, scan));
     await this.#server.start();
     await this.redirector.start();
   }
@@ -247,15 +261,16 @@ export class NameServer {
   /** Rebuilds the list of overlay subnets from the bridge and all its workloads. */
   reloadNetworks(): Promise<void> {
     this.#networksByPort = new Map();
-    return this.handlePortsChanged();
+    return this.#scanNewPorts(new Set());
   }
 
   /** Adds the subnets of the workloads that are new, and drops those of the ones that have gone. */
-  async handlePortsChanged(): Promise<void> {
-    const { host } = this.#context;
+  async #scanNewPorts(skipped: ReadonlySet<string | null>): Promise<void> {
+    const { host, workloads } = this.#context;
+    const ports = workloads.bridgePorts.value;
     const [before, known] = [this.#networks, this.#networksByPort];
     const [added, bridge] = await Promise.all([
-      host.attachments((port) => !known.has(port.index)),
+      host.attachments(({ index, name }) => !known.has(index) && !skipped.has(name)),
       host.bridgeState(),
     ]);
     const { links } = this.#context.hostDeps.monitor.interfaces();
@@ -273,6 +288,18 @@ export class NameServer {
     // workloads, which may not have been read.
     const recent = this.#networks.filter((network) => !before.includes(network));
     this.#networks = [...this.#listSharedNetworks(), ...networksOf(cidrs), ...recent];
+    this.#scannedPorts.value = ports;
+  }
+
+  /** Returns the ports of the workloads that were attached only to the allocation range. */
+  #listPortsInRange(): ReadonlySet<string | null> {
+    const shared = this.#listSharedNetworks();
+    const isInRange = (cidr: string): boolean =>
+      !cidr.startsWith('net:') && shared.some((range) => cidrCovers(range, parseCidr(cidr)));
+    const attached = this.#context.workloads.registry.attachedWorkloads();
+    return new Set(
+      attached.flatMap(({ port, spec }) => (spec?.cidrs.every(isInRange) ? port : [])),
+    );
   }
 
   #listSharedNetworks(): readonly Cidr[] {
@@ -284,7 +311,7 @@ export class NameServer {
   async handleExposureChanged(): Promise<void> {
     await this.reloadNetworks();
     await this.#server.refresh();
-    await this.redirector.update();
+    await this.redirector.settle();
   }
 
   #withPort(address: string): string {

@@ -25,6 +25,7 @@ import {
 } from '../../lib/core/containers.ts';
 import { isSingleLabel } from '../../lib/core/domain-name.ts';
 import { errorText, RequestError } from '../../lib/core/errors.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { cidrContains, type Ip, parseCidr, stripPrefixLength } from '../../lib/core/ip.ts';
 import { RateLimitedLog } from '../../lib/core/log.ts';
 import type { Problem } from '../../lib/core/problem.ts';
@@ -106,7 +107,8 @@ export class NameService {
   readonly #names: DnsNameRegistry;
   readonly #workloadRegistrar: WorkloadDnsNameRegistrar;
   readonly #hostRegistrar: HostDnsNameRegistrar | null;
-  #lastOwnAddresses = { inputs: '', addresses: [] as readonly string[] };
+  /** Whether each local entry's address is a derived one. Every save asks, and parsing is slow. */
+  readonly #isDerivedByEntry = new WeakMap<DnsNameEntry, boolean>();
   readonly #startedMs: number;
 
   constructor(context: NameContext, rules: WorkloadRules | null) {
@@ -158,29 +160,23 @@ export class NameService {
     await this.server.reloadNetworks();
     this.#restore();
     // The first records after a restart replace the old ones, so they must have the host's name.
-    if (members?.hostNames.nameOf(this.#context.localPeer)) this.updateHostName();
+    if (members?.hostNames.nameOf(this.#context.localPeer)) this.#hostRegistrar?.check();
     await this.#nameWorkloads(false);
     workloadStore.registerProvider('names', () => this.#storedNames());
     workloads.setActionHandlers({ names });
     registerDnsReplication(mesh, { names, clock });
     mesh.onPeerGone((name) => names.handlePeerGone(name, clock.nowMs()));
-    const stopTableTimer = scheduler.every(500, 'DNS table maintenance', () => {
-      const nowMs = clock.nowMs();
-      if (names.nextTimeoutMs() <= nowMs) names.handleTimeout(nowMs);
+    const follow = (name: string, run: () => void): void => {
+      const follower = scheduler.follow(name, run);
+      scope.add(name, () => follower.stop());
+    };
+    follow('the DNS table', () => {
+      while (hasPassed(clock, names.nextTimeoutMs())) names.handleTimeout(clock.nowMs());
       if (members !== null) names.table.forgetDroppedPeers((peer) => members.isRevoked(peer));
-      this.#hostRegistrar?.check();
     });
+    follow("this host's DNS name", () => this.#hostRegistrar?.check());
     this.hostResolver.start(this.server, this.#hostRegistrar);
-    scope.add('DNS table maintenance', stopTableTimer);
-    workloads.subscribe({
-      handlePortsChanged: () => this.server.handlePortsChanged(),
-      handleContainersListed: () => this.#nameWorkloads(true),
-    });
-  }
-
-  /** Updates this host's DNS records now, instead of at the next periodic check. */
-  updateHostName(): void {
-    this.#hostRegistrar?.check();
+    workloads.subscribe({ handleContainersListed: () => this.#nameWorkloads(true) });
   }
 
   /** The hosts that have a DNS name on the overlay, including this one. */
@@ -196,16 +192,12 @@ export class NameService {
   #ownAddresses(): readonly string[] {
     const { ipam } = this.#context.config;
     const exposed = this.#context.host.exposures().map(({ cidr }) => cidr);
-    // This runs twice a second, and deriving an IPv6 address is slow.
-    const inputs = `${exposed} ${this.#context.host.hasLostIpv6}`;
-    if (inputs === this.#lastOwnAddresses.inputs) return this.#lastOwnAddresses.addresses;
     const isShared = (cidr: string): boolean =>
       ipam !== null && cidrContains(ipam.universe, parseCidr(cidr).address);
     const chosen = exposed.find(isShared) ?? exposed[0];
     if (chosen === undefined) return [];
     const all = this.#context.host.hasLostIpv6 ? [chosen] : this.#withDerivedIpv6([chosen]);
-    this.#lastOwnAddresses = { inputs, addresses: all.map(stripPrefixLength) };
-    return this.#lastOwnAddresses.addresses;
+    return all.map(stripPrefixLength);
   }
 
   #hasPeerNames(): boolean {
@@ -213,7 +205,7 @@ export class NameService {
     const { clock } = this.#context.env;
     if (mesh.catchUp.isPending) return false;
     if (peers.targetCount() === 0 || mesh.topology.peers.size > 1) return true;
-    return clock.nowMs() - this.#startedMs > PEER_SYNC_TIMEOUT_MS;
+    return hasPassed(clock, this.#startedMs + PEER_SYNC_TIMEOUT_MS);
   }
 
   report(): DnsReportInput {
@@ -402,7 +394,6 @@ export class NameService {
     for (const record of this.#addressesOf(hidden).map(parseAddressRecord)) {
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
-    this.updateHostName();
     this.#rules?.rebuild();
     await this.server.handleExposureChanged();
   }
@@ -423,21 +414,22 @@ export class NameService {
 
   #storedNames(): StoredDnsName[] {
     const { registry: workloadRegistry } = this.#context.workloads;
-    return this.#names
-      .listLocalEntries()
-      .map(({ hostname, containerId, type, data, isAutomatic }) => {
-        const isHost =
-          containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
-        return {
-          hostname,
-          containerId,
-          type,
-          data,
-          attached: isHost || workloadRegistry.isAttached(containerId),
-          isDerivedIpv6: this.#isDerivedIpv6({ type, data }),
-          ...(isAutomatic && { isAutomatic }),
-        };
-      });
+    return this.#names.listLocalEntries().map((entry) => {
+      const { hostname, containerId, type, data, isAutomatic } = entry;
+      const isHost =
+        containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
+      return {
+        hostname,
+        containerId,
+        type,
+        data,
+        attached: isHost || workloadRegistry.isAttached(containerId),
+        isDerivedIpv6: this.#isDerivedByEntry.getOrInsertComputed(entry, () =>
+          this.#isDerivedIpv6(entry),
+        ),
+        ...(isAutomatic && { isAutomatic }),
+      };
+    });
   }
 
   #isDerivedIpv6({ type, data }: Pick<StoredDnsName, 'type' | 'data'>): boolean {

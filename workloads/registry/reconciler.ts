@@ -3,15 +3,22 @@
  * configuration. That configuration is derived from the registry and the host's current state, so
  * existing workloads end up configured in the same way as new workloads.
  *
- *    attach, expose, hide, 5 s timer ──> diff ──> routes, /etc/netns/NAME/resolv.conf
+ *    registry, ports, host addresses, DNS server ──> diff ──> routes, /etc/netns/NAME/resolv.conf
  */
 
-import { hasFlapped, readPortHistories } from '../../host/linux/carrier-changes.ts';
+import { isDeepStrictEqual } from 'node:util';
+import {
+  hasFlapped,
+  type PortHistory,
+  readPortHistories,
+} from '../../host/linux/carrier-changes.ts';
 import { WORKLOAD_INTERFACE_NAME } from '../../host/linux/interface-names.ts';
 import type { AttachedWorkload } from '../../host/linux/link-state.ts';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
 import { isContainerId } from '../../lib/core/containers.ts';
 import { errorCode, errorText } from '../../lib/core/errors.ts';
+import { derive, type Fact } from '../../lib/core/facts.ts';
+import type { Follower } from '../../lib/core/io/follower.ts';
 import {
   findWritableHostRoot,
   type ResolvConfSettings,
@@ -26,8 +33,6 @@ import {
   parseIp,
 } from '../../lib/core/ip.ts';
 import { fixByCommand, type Problem } from '../../lib/core/problem.ts';
-import { OPERATION_FAILED } from '../../lib/core/problems.ts';
-import { SerialQueue } from '../../lib/core/promises.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { NO_HOST_ADDRESS } from '../problems.ts';
 import {
@@ -46,61 +51,51 @@ type ReconcilerContext = RegistryContext & Pick<HostGatewayState, 'resolverForGa
 interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
-  readonly carrierChanges: number | null;
-  /** What `wanted` and `key` were computed from. */
-  readonly inputs: string;
-  /**
-   * The desired configuration and the port's identity and carrier changes, serialised as JSON. A
-   * workload is skipped if this string has not changed since the workload was last configured.
-   */
-  readonly key: string;
+  readonly port: PortHistory;
+}
+
+interface TrackedWorkload {
+  /** The desired configuration, which is computed again only if the entry or the host changes. */
+  readonly wanted: Fact<WorkloadNetworkConfig>;
+  applied: DesiredState | null;
 }
 
 export class WorkloadReconciler {
   readonly #context: ReconcilerContext;
-  readonly #queue = new SerialQueue();
-  /**
-   * The configuration that was last applied to each workload, serialised as JSON and keyed by
-   * workload ID. The size is limited by the number of workloads.
-   */
-  #appliedKeys = new Map<string, string>();
-
+  readonly #host = derive(() => this.#hostGatewayState());
+  #follower: Follower | null = null;
+  /** The attached workloads by ID. The size is limited by the number of workloads. */
+  #tracked: ReadonlyMap<string, TrackedWorkload> = new Map();
   /** The desired configuration of each workload, as of the last reconciliation. */
   #desired: readonly DesiredState[] = [];
-
-  /**
-   * The errors of the last reconciliation, by workload ID. The size is limited by the number of
-   * workloads.
-   */
-  #failures = new Map<string, { readonly reason: string; readonly isRepeated: boolean }>();
-
-  /** The workloads that used this host as their gateway at the last check, or before the start. */
+  /** The indexes of the ports that an earlier router may have configured. */
+  #inheritedPorts: ReadonlySet<number> | null = null;
+  /** The workloads that used this host as their gateway at the last run, or before the start. */
   #gatewayUsers: ReadonlySet<string>;
 
   constructor(context: ReconcilerContext) {
     this.#context = context;
     this.#gatewayUsers = listGatewayUsers(context.workloadStore.loaded.workloads);
-    context.env.health.watch(() => this.#findMissingGateway());
-    context.env.health.watch(() =>
-      this.#desired.flatMap(({ entry }) => this.#explainFailure(entry)),
-    );
+    context.env.health.watch(() => this.findMissingGateway());
   }
 
-  #explainFailure(entry: StoredWorkload): Problem | [] {
-    const failure = this.#failures.get(entry.id);
-    // A single failure may just mean that the workload is exiting.
-    if (!failure?.isRepeated) return [];
-    const text = `${displayName(entry)}: failed to set the gateway and DNS server: ${failure.reason}`;
-    return OPERATION_FAILED.create(`workloads/gateway/${entry.id}`, text);
+  /** Starts to follow the workloads. Call this once the DNS server is listening. Idempotent. */
+  start(): Follower {
+    const { env, scope } = this.#context;
+    if (this.#follower !== null) return this.#follower;
+    const follower = env.scheduler.follow('the settings of workloads', () => this.#reconcile());
+    scope.add('settings of workloads', () => follower.stop());
+    this.#follower = follower;
+    return follower;
   }
 
-  /**
-   * Updates the routes, DNS settings and IPv6 addresses of all workloads. Call this every few
-   * seconds, and after a workload's or the host's addresses change. Returns the problem of the
-   * workloads that are left without a gateway, or null if there are none.
-   */
-  async check(): Promise<Problem | null> {
-    return await this.#queue.run('', () => this.#check());
+  /** Waits for the changes so far. A workload that cannot be configured only causes a warning. */
+  async settle(): Promise<void> {
+    try {
+      await this.start().settle();
+    } catch (error) {
+      if (!(error instanceof AggregateError)) throw error;
+    }
   }
 
   /**
@@ -108,10 +103,9 @@ export class WorkloadReconciler {
    * has no address in the workload's subnet.
    */
   gatewayOf(id: string): string | null {
-    const entry = this.#context.workloads.registry
-      .attachedWorkloads()
-      .find((workload) => workload.id === id);
-    if (entry === undefined) return null;
+    const { registry } = this.#context.workloads;
+    const entry = registry.find(id);
+    if (entry === null || !registry.isAttached(id)) return null;
     const state = this.#hostGatewayState();
     const { routes } = this.#wantedFor({ ...entry, routes: DEFAULT_ROUTES }, state);
     return routes.flatMap(({ gateway }) => gateway ?? [])[0] ?? null;
@@ -137,31 +131,66 @@ export class WorkloadReconciler {
     return wanted;
   }
 
-  async #check(): Promise<Problem | null> {
+  /** @throws {AggregateError} After it has tried every workload, if one has failed. */
+  async #reconcile(): Promise<void> {
     const { workloads, host } = this.#context;
-    const all = this.#listDesired();
-    this.#desired = all;
-    this.#removeUnusedResolvers(all.map(({ entry }) => entry));
-    const due = all.filter(({ entry, key }) => this.#appliedKeys.get(entry.id) !== key);
-    this.#appliedKeys = new Map(all.map(({ entry, key }) => [entry.id, key]));
-    for (const { entry } of due) this.#appliedKeys.delete(entry.id);
-    await this.#promoteGateways(all);
-    const failures = new Map<string, { reason: string; isRepeated: boolean }>();
-    let attachments: readonly AttachedWorkload[] | null = null;
+    const entries = workloads.registry.attachedWorkloads();
+    this.#removeUnusedResolvers(entries);
+    this.#desired = this.#listDesired(entries);
+    await this.#promoteGateways(this.#desired);
+    const due = this.#desired.filter((desired) => this.#isDue(desired));
+    const ports = new Set(due.flatMap(({ entry, port }) => (isNamespace(entry) ? [] : port.index)));
+    const places = ports.size === 0 ? [] : await host.attachments(({ index }) => ports.has(index));
+    const failures: string[] = [];
     for (const desired of due) {
-      const { entry, wanted, key } = desired;
+      const { entry, wanted } = desired;
       try {
-        if (!isNamespace(entry)) attachments ??= await host.attachments();
-        await this.#apply(desired, attachments ?? []);
-        this.#appliedKeys.set(entry.id, key);
+        await this.#apply(desired, places);
+        this.#track(entry).applied = desired;
         if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {
-        const isRepeated = this.#failures.has(entry.id);
-        failures.set(entry.id, { reason: errorText(error), isRepeated });
+        failures.push(`${displayName(entry)}: ${errorText(error)}`);
       }
     }
-    this.#failures = failures;
-    return this.#findMissingGateway();
+    if (failures.length > 0) throw new AggregateError(failures, failures.join('; '));
+  }
+
+  #listDesired(entries: readonly StoredWorkload[]): DesiredState[] {
+    const { workloads, hostDeps } = this.#context;
+    this.#inheritedPorts ??= new Set(workloads.bridgePorts.value);
+    this.#tracked = new Map(entries.map((entry) => [entry.id, this.#track(entry)]));
+    const ports = readPortHistories(hostDeps.monitor);
+    return entries.flatMap((entry) => {
+      // A workload without its port is exiting, or is being detached.
+      const port = ports.get(entry.port ?? '');
+      return port === undefined ? [] : { entry, port, wanted: this.#track(entry).wanted.value };
+    });
+  }
+
+  #track(entry: StoredWorkload): TrackedWorkload {
+    const { registry } = this.#context.workloads;
+    return (
+      this.#tracked.get(entry.id) ?? {
+        wanted: derive(() => this.#wantedFor(registry.find(entry.id) ?? entry, this.#host.value)),
+        applied: null,
+      }
+    );
+  }
+
+  #isDue({ entry, wanted, port }: DesiredState): boolean {
+    const { applied } = this.#track(entry);
+    const isApplied =
+      applied?.wanted === wanted &&
+      applied.port.index === port.index &&
+      applied.port.carrierChanges === port.carrierChanges;
+    if (isApplied || (entry.spec === null && entry.routes.length === 0)) return false;
+    // An attach has configured everything but a resolv.conf, and finding a container is slow.
+    return (
+      this.#inheritedPorts?.has(port.index) ||
+      hasFlapped(port.carrierChanges) ||
+      (isNamespace(entry) && entry.routes.length > 0) ||
+      !isDeepStrictEqual(entry.routes, wanted.routes)
+    );
   }
 
   /** Keeps a later namespace with the same name from inheriting a resolv.conf. */
@@ -180,33 +209,6 @@ export class WorkloadReconciler {
     );
   }
 
-  /** Computes the desired state of the workloads whose inputs have changed, and keeps the rest. */
-  #listDesired(): DesiredState[] {
-    const entries = this.#context.workloads.registry.attachedWorkloads();
-    if (entries.length === 0) return [];
-    const state = this.#hostGatewayState();
-    const resolvers = state.addresses.map(({ address }) => state.resolverForGateway(address));
-    const hostInputs = JSON.stringify([state, resolvers]);
-    const ports = readPortHistories(this.#context.hostDeps.monitor);
-    const known = new Map(this.#desired.map((desired) => [desired.entry.id, desired]));
-    return entries.map((entry) => {
-      const { index = null, carrierChanges = null } = ports.get(entry.port ?? '') ?? {};
-      const own = JSON.stringify([
-        entry.port,
-        index,
-        carrierChanges,
-        entry.spec?.cidrs,
-        entry.routes,
-      ]);
-      const inputs = `${own}${hostInputs}`;
-      const before = known.get(entry.id);
-      if (before?.inputs === inputs) return { ...before, entry };
-      const wanted = this.#wantedFor(entry, state);
-      const key = JSON.stringify([entry.port, index, carrierChanges, wanted]);
-      return { entry, wanted, carrierChanges, inputs, key };
-    });
-  }
-
   #wantedFor(entry: StoredWorkload, state: HostGatewayState): WorkloadNetworkConfig {
     const cidrs = this.#context.hostDeps.ipv6Mapping.withDerived(
       (entry.spec?.cidrs ?? []).map(parseCidr),
@@ -220,7 +222,9 @@ export class WorkloadReconciler {
   #hostGatewayState(): HostGatewayState {
     const { host, hostDeps, resolverForGateway } = this.#context;
     return {
-      addresses: host.exposedCidrs().flatMap((cidr) => hostDeps.ipv6Mapping.withDerived([cidr])),
+      addresses: host
+        .exposures()
+        .flatMap(({ cidr }) => hostDeps.ipv6Mapping.withDerived([parseCidr(cidr)])),
       forwardsIpv6: host.ipv6Forwarding.isEnabled,
       resolverForGateway,
     };
@@ -233,12 +237,10 @@ export class WorkloadReconciler {
    */
   async #promoteGateways(all: readonly Pick<DesiredState, 'wanted'>[]): Promise<void> {
     const { host, hostDeps } = this.#context;
-    const used = new Set(all.flatMap(({ wanted }) => wanted.routes.map(({ gateway }) => gateway)));
+    const isUsed = ({ address }: Cidr): boolean =>
+      all.some(({ wanted }) => wanted.routes.some(({ gateway }) => gateway === address));
     for (const { cidr, automatic } of host.exposures()) {
-      const isUsed = hostDeps.ipv6Mapping
-        .withDerived([parseCidr(cidr)])
-        .some(({ address }) => used.has(address));
-      if (!automatic || !isUsed) continue;
+      if (!automatic || !hostDeps.ipv6Mapping.withDerived([parseCidr(cidr)]).some(isUsed)) continue;
       await host.expose(cidr, { masquerade: true }).catch((error: unknown) => {
         // The host already warns about an address that it withholds because of a conflict.
         if (errorCode(error) !== 'network-taken') throw error;
@@ -247,7 +249,7 @@ export class WorkloadReconciler {
   }
 
   async #apply(
-    { entry, wanted, carrierChanges }: DesiredState,
+    { entry, wanted, port: { carrierChanges } }: DesiredState,
     attachments: readonly AttachedWorkload[],
   ): Promise<void> {
     const { hostDeps, connector } = this.#context;
@@ -280,7 +282,8 @@ export class WorkloadReconciler {
     if (failure !== null) throw new Error(failure);
   }
 
-  #findMissingGateway(): Problem | null {
+  /** Returns the problem of the workloads that are left without a gateway, or null. */
+  findMissingGateway(): Problem | null {
     const { ipam } = this.#context.config;
     const isInRange = ({ spec }: StoredWorkload): boolean =>
       (spec?.cidrs ?? []).some(
@@ -288,7 +291,7 @@ export class WorkloadReconciler {
       );
     const cut = this.#desired.filter(
       ({ entry, wanted: { routes } }) =>
-        isInRange(entry) && routes.length > 0 && routes.every(({ gateway }) => gateway === null),
+        routes.length > 0 && routes.every(({ gateway }) => gateway === null) && isInRange(entry),
     );
     const [first, ...others] = cut.map(({ entry }) => entry);
     if (first === undefined) return null;

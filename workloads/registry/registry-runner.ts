@@ -7,7 +7,6 @@
  *                                               └──> reattach restarted containers
  */
 
-import { readdirSync } from 'node:fs';
 import type { DnsNameRegistry } from '../../dns/name-registry.ts';
 import type { MeshContext } from '../../host/context.ts';
 import { WORKLOAD_VETH_NAME_PREFIX } from '../../host/linux/interface-names.ts';
@@ -25,7 +24,8 @@ import {
   RequestError,
   WeaveError,
 } from '../../lib/core/errors.ts';
-import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import { derive, type Fact } from '../../lib/core/facts.ts';
+import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { Scope } from '../../lib/core/scope.ts';
 import { sh } from '../../lib/core/shell.ts';
@@ -53,15 +53,15 @@ import type { WorkloadStore } from './workload-store.ts';
  * The interval between checks of whether each workload is still running. Polling is needed because
  * no event reports the exit of a namespace or process that has no bridge port.
  */
-const FULL_CHECK_INTERVAL_MS = 5000;
+const POLL_INTERVAL_MS = 5000;
+/**
+ * The longest time from the loss of a port to the check. The check is not immediate, because a
+ * detach or an engine's event usually explains the loss first.
+ */
+const LOST_PORT_CHECK_MS = 1000;
 
-/** Receives notifications about bridge ports and containers. */
+/** Receives notifications about containers. */
 export interface WorkloadListener {
-  /**
-   * Called when a port is added to or removed from the bridge. If the promise rejects, the call is
-   * retried a second later.
-   */
-  handlePortsChanged?(): Promise<void>;
   /** Called when an engine reports a container event, such as a start, exit or rename. */
   handleContainer?(event: ContainerEvent): void;
   /**
@@ -98,31 +98,23 @@ export interface RegistryContext extends InterfaceContext {
 }
 
 export class WorkloadRegistryRunner {
-  readonly #readPorts: () => string | null;
+  /** The interface indexes of the bridge's ports. */
+  readonly bridgePorts: Fact<readonly number[]> = derive(() => {
+    const { config, hostDeps } = this.#context;
+    const links = hostDeps.ip.links(hostDeps.netns.host);
+    return links.filter(({ master }) => master === config.bridge).map(({ index }) => index);
+  });
   readonly #context: InterfaceContext;
   readonly #registry: WorkloadRegistry;
   readonly #engineWatcher: ContainerEngineWatcher;
   #actionHandlers: Partial<RegistryActionHandlers> = {};
   /** The registered listeners. The size is limited by the number of services in the router. */
   readonly #listeners: WorkloadListener[] = [];
-  #lastPortsKey: string;
   #lastCheckMs = 0;
 
-  /**
-   * Creates the runner and records the bridge's current ports. Create it before other services list
-   * the workloads, so that those services are notified of every later change.
-   */
-  constructor(context: InterfaceContext, listPorts = listBridgePortNames) {
+  constructor(context: InterfaceContext) {
     const { config, env, hostDeps, workloadStore } = context;
-    let seen = { count: -1, ports: null as string | null };
-    this.#readPorts = () => {
-      const count = context.hostDeps.monitor.changeCount('interfaces');
-      if (count !== seen.count)
-        seen = { count, ports: listPorts(config.bridge)?.join(' ') ?? null };
-      return seen.ports;
-    };
     this.#context = context;
-    this.#lastPortsKey = this.#readPorts() ?? '';
     this.#engineWatcher = new ContainerEngineWatcher(
       config.engineSockets,
       {
@@ -170,17 +162,17 @@ export class WorkloadRegistryRunner {
    * @param addressOwners The bridge port name of each workload that has allocated addresses, keyed
    *   by workload ID.
    */
-  async begin(addressOwners: ReadonlyMap<string, string | null> = new Map()): Promise<void> {
-    const interfaces = await this.#context.host.interfaceNames();
-    this.#drive((nowMs) => this.#registry.begin(addressOwners, interfaces, nowMs));
+  begin(addressOwners: ReadonlyMap<string, string | null> = new Map()): void {
+    this.#drive((nowMs) => this.#registry.begin(addressOwners, this.#readInterfaces(), nowMs));
   }
 
   /** Watches ports and engines until `scope` stops. Call this after subscribing to changes. */
   start(scope: Scope): void {
     const { scheduler } = this.#context.env;
+    const isNeeded = (): boolean => this.#registry.needsPolling || this.#hasLostPort();
     scope.add(
       'workload check',
-      scheduler.every(1000, 'workload check', () => this.check()),
+      scheduler.everyWhile(isNeeded, LOST_PORT_CHECK_MS, 'workload check', () => this.check()),
     );
     this.#engineWatcher.start();
     scope.add('container engine watcher', () => this.#engineWatcher.stop());
@@ -225,7 +217,7 @@ export class WorkloadRegistryRunner {
    * would share their addresses. A namespace outlives `ip netns delete` while it has processes.
    */
   async #assertNameNotReused({ ident, portName }: WorkloadIdentity): Promise<void> {
-    const port = this.#registry.list().find(({ id }) => id === ident)?.port ?? portName;
+    const port = this.#registry.find(ident)?.port ?? portName;
     if (port === portName || isContainerId(ident)) return;
     const former = (await this.#context.host.attachments()).find(
       (attachment) => attachment.portName === port,
@@ -275,20 +267,21 @@ export class WorkloadRegistryRunner {
     this.#drive((nowMs) => this.#registry.handleContainer({ kind: 'started', id }, nowMs));
   }
 
-  /** Checks the bridge's ports for changes. Called every second. */
-  async check(): Promise<void> {
-    // If the bridge is missing, keep using the last known ports.
-    const ports = this.#readPorts() ?? this.#lastPortsKey;
-    const isChanged = ports !== this.#lastPortsKey;
-    const { clock } = this.#context.env;
-    if (!isChanged && clock.nowMs() - this.#lastCheckMs < FULL_CHECK_INTERVAL_MS) return;
-    if (!isChanged && this.#registry.list().length === 0) return;
-    const interfaces = await this.#context.host.interfaceNames();
-    this.#lastCheckMs = clock.nowMs();
-    this.#drive((nowMs) => this.#registry.handleLivenessCheck(interfaces, nowMs));
-    if (!isChanged) return;
-    for (const listener of this.#listeners) await listener.handlePortsChanged?.();
-    this.#lastPortsKey = ports;
+  /** Checks which workloads are running, if one has lost its port or the next poll is due. */
+  check(): void {
+    const nowMs = this.#context.env.clock.nowMs();
+    if (nowMs - this.#lastCheckMs < POLL_INTERVAL_MS && !this.#hasLostPort()) return;
+    this.#lastCheckMs = nowMs;
+    this.#drive(() => this.#registry.handleLivenessCheck(this.#readInterfaces(), nowMs));
+  }
+
+  #hasLostPort(): boolean {
+    return this.#registry.hasLostPort(this.#readInterfaces());
+  }
+
+  /** Includes the ports that are not on the bridge, such as after another program deleted it. */
+  #readInterfaces(): ReadonlySet<string> {
+    return new Set(this.#context.hostDeps.monitor.interfaces().links.map(({ name }) => name));
   }
 
   #handleContainer(event: ContainerEvent): void {
@@ -417,12 +410,4 @@ function hasLostSettings({ port, spec }: StoredWorkload): boolean {
   // The file is missing if the port has just been deleted.
   const alias = readTextOrNull(`/sys/class/net/${port}/ifalias`)?.trim() ?? '';
   return alias !== '' && !alias.startsWith(CNI_ATTACHMENT_ID_PREFIX);
-}
-
-/**
- * Returns the sorted port names, or null if the bridge does not exist. Reading sysfs is much
- * cheaper than listing all interfaces. Source: sysfs-class-net, brif.
- */
-export function listBridgePortNames(bridge: string): readonly string[] | null {
-  return readOrNull(() => readdirSync(`/sys/class/net/${bridge}/brif`).sort());
 }

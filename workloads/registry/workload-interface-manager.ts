@@ -4,6 +4,7 @@
  * spec/weave-net-2/host-network.md 4.
  */
 
+import { LRUCache } from 'lru-cache';
 import type { HostDeps } from '../../host/linux/host-deps.ts';
 import {
   deriveWorkloadVethName,
@@ -14,6 +15,7 @@ import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-va
 import { isResourceExhaustion, RequestError } from '../../lib/core/errors.ts';
 import { assertCanEnterNamespaces } from '../../lib/core/io/router-requirements.ts';
 import { type Cidr, formatCidr } from '../../lib/core/ip.ts';
+import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.ts';
 import { MULTICAST_ROUTE, type WorkloadConnector } from './workload-connector.ts';
 
 export const EXPECTED_TARGET =
@@ -189,9 +191,17 @@ export async function identifyTargetWorkload(
   const pid = /\/(\d+)\/ns\/net$/.exec(found.path)?.[1];
   const container =
     found.container ?? (pid === undefined ? null : deps.netns.containerOf(Number(pid)));
-  const ident = container ?? deps.netns.nameOf(netns.inode) ?? target;
-  return { netns, ident };
+  if (container !== null) return { netns, ident: container };
+  const name = knownNames.get(netns.inode) === target ? target : deps.netns.nameOf(netns.inode);
+  knownNames.set(netns.inode, name ?? undefined);
+  return { netns, ident: name ?? target };
 }
+
+/**
+ * The name of each recently identified namespace, by inode. Finding it reads every name on the
+ * host, and an attach identifies its target three times.
+ */
+const knownNames = new LRUCache<number, string>({ max: MAX_BRIDGE_PORTS });
 
 /** Returns whether a name in /run/netns, a path or a PID refers to an existing namespace. */
 export function targetNetnsExists(target: string, netns: NetnsManager): boolean {

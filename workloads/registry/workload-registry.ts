@@ -7,13 +7,15 @@
  *    stopped  The addresses are released. The entry remains until the container is removed.
  *
  * A container that restarts is reattached and becomes `running` again. This is a sans-IO state
- * machine (docs/development/state-machines.md), driven by `WorkloadRegistryRunner`.
+ * machine (docs/development/state-machines.md), driven by `WorkloadRegistryRunner`. Each workload's
+ * state, port, spec and routes are facts.
  * Source: spec/weave-net-2/ipam.md 13.
  */
 
 import * as z from 'zod';
 import type { EtcHostsSpec } from '../../lib/api/workload-endpoints.ts';
 import { type ContainerState, isContainerId } from '../../lib/core/containers.ts';
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import { formatCidr, networkOf, parseCidr } from '../../lib/core/ip.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
@@ -126,8 +128,19 @@ export interface WorkloadRegistryHostState {
   namespaceExists(target: string): boolean;
 }
 
-interface WorkloadEntry extends z.infer<typeof storedWorkloadSchema> {
-  state: 'running' | 'resting' | 'stopped';
+/** The fields whose changes are announced, so only `#update` may set them. */
+interface AnnouncedFields extends Pick<StoredWorkload, 'port' | 'spec' | 'routes'> {
+  readonly state: 'running' | 'resting' | 'stopped';
+  /**
+   * The error message from the last attempt to reattach the restarted container, or null if there
+   * was no error.
+   */
+  readonly attachError: string | null;
+}
+
+interface WorkloadEntry extends AnnouncedFields {
+  readonly id: string;
+  engine: StoredWorkload['engine'];
   /** The time at which the workload exited. */
   endedAtMs: number;
   /**
@@ -148,11 +161,6 @@ interface WorkloadEntry extends z.infer<typeof storedWorkloadSchema> {
   requestedAddresses: readonly string[];
   /** Whether the container restarted again during the current attach. */
   needsReattach: boolean;
-  /**
-   * The error message from the last attempt to reattach the restarted container, or null if there
-   * was no error.
-   */
-  attachError: string | null;
   retryAtMs: number;
 }
 
@@ -191,41 +199,58 @@ export class WorkloadRegistry {
 
   /** Returns the entries that must be persisted across router restarts. */
   list(): readonly StoredWorkload[] {
-    return [...this.#entries.values()]
+    return this.#readAll()
       .filter(({ port, spec }) => port !== null || spec !== null)
-      .map(({ id, port, engine, spec, routes }) => ({ id, port, engine, spec, routes }));
+      .map(toStored);
   }
 
   /** Returns the running workloads that have an interface on the bridge. */
   attachedWorkloads(): readonly StoredWorkload[] {
-    return this.list().filter(({ id }) => this.isAttached(id));
+    return this.#readAll().filter(isAttached).map(toStored);
+  }
+
+  /** Returns a workload in any state, or null if it is unknown. */
+  find(id: string): StoredWorkload | null {
+    const entry = this.#read(id);
+    return entry === undefined ? null : toStored(entry);
   }
 
   getSpec(id: string): AttachSpec | null {
-    return this.#entries.get(id)?.spec ?? null;
+    return this.#read(id)?.spec ?? null;
   }
 
   /** Returns whether the workload uses this host as its gateway. */
   usesHostGateway(id: string): boolean {
-    return (this.#entries.get(id)?.routes ?? []).length > 0;
+    return (this.#read(id)?.routes ?? []).length > 0;
   }
 
   /** Returns whether the workload is running and has an interface on the bridge. */
   isAttached(id: string): boolean {
-    const entry = this.#entries.get(id);
-    return entry?.state === 'running' && entry.port !== null;
+    return isAttached(this.#read(id));
   }
 
   /** Returns a map from each bridge port name to the ID of its workload. */
   ports(): ReadonlyMap<string, string> {
-    return new Map(
-      [...this.#entries.values()].flatMap(({ id, port }) => (port ? [[port, id]] : [])),
+    const ports = new Map<string, string>();
+    for (const { id, port } of this.#readAll()) if (port) ports.set(port, id);
+    return ports;
+  }
+
+  /** Returns whether a running workload's port is not among the host's interfaces. */
+  hasLostPort(interfaces: ReadonlySet<string>): boolean {
+    return this.#readAll().some((entry) => isAttached(entry) && !interfaces.has(entry.port ?? ''));
+  }
+
+  /** Whether a workload's state can change without a change to the bridge's ports. */
+  get needsPolling(): boolean {
+    return this.#readAll().some(
+      (entry) => entry.attachError !== null || (entry.state !== 'stopped' && !isAttached(entry)),
     );
   }
 
   /** Returns whether the workload has exited but still holds its addresses in case it restarts. */
   isResting(id: string): boolean {
-    return this.#entries.get(id)?.state === 'resting';
+    return this.#read(id)?.state === 'resting';
   }
 
   isDetached(id: string): boolean {
@@ -270,9 +295,9 @@ export class WorkloadRegistry {
       const hasPort = entry.port !== null && interfaces.has(entry.port);
       // Forget a bridge port that no longer exists. A missing port does not prove that the workload
       // has exited, because a container may have restarted while the router was down.
-      if (!hasPort) entry.port = null;
+      if (!hasPort) this.#update(entry, { port: null });
       if (hasPort || (addressOwners.has(entry.id) && this.mayRun(entry.id)))
-        entry.state = 'running';
+        this.#update(entry, { state: 'running' });
       else this.#release(entry);
     }
     this.#retryMissing(nowMs);
@@ -288,11 +313,12 @@ export class WorkloadRegistry {
     if (port !== undefined && port !== entry.port) {
       // Another workload's entry may still have the same bridge port name, so clear it there. Port
       // names are derived from namespace inode numbers, which the kernel reuses immediately.
-      for (const other of this.#entries.values()) if (other.port === port) other.port = null;
-      entry.port = port;
+      for (const other of this.#entries.values())
+        if (other.port === port) this.#update(other, { port: null });
+      this.#update(entry, { port });
       this.#actions.push({ type: 'save' });
     }
-    entry.state = 'running';
+    this.#update(entry, { state: 'running' });
     entry.mayHaveExited = false;
   }
 
@@ -304,8 +330,7 @@ export class WorkloadRegistry {
   forgetPredecessor(id: string): void {
     const entry = this.#entries.get(id);
     if (entry === undefined || entry.spec === null || isContainerId(id)) return;
-    entry.spec = null;
-    entry.routes = [];
+    this.#update(entry, { spec: null, routes: [] });
     this.#actions.push({ type: 'remove-names', id }, { type: 'save' });
   }
 
@@ -319,7 +344,7 @@ export class WorkloadRegistry {
       union(before?.[key], given[key]).filter(
         (cidr) => given[key].includes(cidr) || !given.cidrs.includes(cidr),
       );
-    entry.spec = {
+    const spec = {
       ...given,
       cidrs: union(before?.cidrs, given.cidrs),
       names: union(before?.names, given.names),
@@ -328,12 +353,13 @@ export class WorkloadRegistry {
       hasStaticAddresses: given.hasStaticAddresses && before?.hasStaticAddresses !== false,
       hosts: mergeHosts(before?.hosts ?? null, given.hosts),
     };
+    this.#update(entry, { spec });
     this.#actions.push({ type: 'save' });
   }
 
   /** Undoes `addSpec` after a refused attach. */
   restoreSpec(id: string, spec: AttachSpec): void {
-    this.#getOrCreate(id).spec = spec;
+    this.#update(this.#getOrCreate(id), { spec });
     this.#actions.push({ type: 'save' });
   }
 
@@ -341,7 +367,7 @@ export class WorkloadRegistry {
   setRoutes(id: string, routes: readonly GatewayRoute[]): void {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
-    entry.routes = routes;
+    this.#update(entry, { routes });
     this.#actions.push({ type: 'save' });
   }
 
@@ -353,13 +379,13 @@ export class WorkloadRegistry {
     const entry = this.#entries.get(id);
     if (entry === undefined) return;
     this.#actions.push({ type: 'save' });
-    if (isLast) Object.assign(entry, { port: null, routes: [] });
-    if (isLast && isContainerId(id) && !this.#hasEngine(entry)) this.#entries.delete(id);
+    if (isLast) this.#update(entry, { port: null, routes: [] });
+    if (isLast && isContainerId(id) && !this.#hasEngine(entry)) this.#delete(entry);
     if (entry.spec === null) return;
     const left = isLast ? [] : entry.spec.cidrs.filter((cidr) => !cidrs.includes(cidr));
     entry.isDetached = left.length === 0;
-    entry.spec = entry.isDetached ? null : { ...entry.spec, cidrs: left };
-    if (entry.isDetached) entry.attachError = null;
+    if (entry.isDetached) this.#update(entry, { spec: null, attachError: null });
+    else this.#update(entry, { spec: { ...entry.spec, cidrs: left } });
   }
 
   /** Handles a container event from an engine. */
@@ -368,27 +394,27 @@ export class WorkloadRegistry {
     const entry = this.#entries.get(id);
     if (kind !== 'started') this.#actions.push({ type: 'ended', id });
     if (entry === undefined) return;
-    entry.attachError = null;
+    this.#update(entry, { attachError: null });
     if (kind === 'died') {
-      entry.state = 'resting';
+      this.#update(entry, { state: 'resting' });
       entry.endedAtMs = nowMs;
       entry.portCountsAtMs = nowMs + SHARED_AFTER_MS;
       return;
     }
     entry.isDetached = false;
     if (kind === 'started') {
-      entry.state = 'running';
+      this.#update(entry, { state: 'running' });
       entry.portCountsAtMs = nowMs;
       this.#attach(entry);
     } else {
-      entry.spec = null;
+      this.#update(entry, { spec: null });
       this.#release(entry);
     }
   }
 
   /**
    * Checks which workloads are still running, given the names of all host interfaces. Call this
-   * every few seconds.
+   * soon after `hasLostPort`, and every few seconds while `needsPolling`.
    */
   handleLivenessCheck(interfaces: ReadonlySet<string>, nowMs: number): void {
     for (const entry of [...this.#entries.values()]) {
@@ -396,7 +422,7 @@ export class WorkloadRegistry {
       if (nowMs >= entry.portCountsAtMs)
         this.#updateLiveness(entry, this.#isRunning(entry, interfaces), nowMs);
       if (entry.state !== 'resting' || nowMs - entry.endedAtMs <= GRACE_PERIOD_MS) continue;
-      if (!this.#hasEngine(entry)) entry.spec = null;
+      if (!this.#hasEngine(entry)) this.#update(entry, { spec: null });
       this.#release(entry);
     }
     this.#retryMissing(nowMs);
@@ -426,7 +452,7 @@ export class WorkloadRegistry {
       // The container is running. If it lacks any of its stored addresses, it must have restarted
       // unnoticed, so reattach it.
       if (spec.cidrs.every((cidr) => presentCidrs?.includes(cidr))) continue;
-      entry.state = 'running';
+      this.#update(entry, { state: 'running' });
       this.#attach(entry);
     }
   }
@@ -451,7 +477,7 @@ export class WorkloadRegistry {
       // Keep any addresses that the user added with `weave attach` while the container was being
       // reattached.
       const added = entry.spec.cidrs.filter((cidr) => !requestedAddresses.includes(cidr));
-      entry.spec = {
+      const spec = {
         ...entry.spec,
         cidrs: union(cidrs, added),
         cidrsWithoutDns: union(
@@ -459,9 +485,10 @@ export class WorkloadRegistry {
           added.filter((cidr) => unnamed.includes(cidr)),
         ),
       };
+      this.#update(entry, { spec });
       this.#actions.push({ type: 'save' });
     }
-    entry.attachError = null;
+    this.#update(entry, { attachError: null });
     this.#endAttach(entry, nowMs);
   }
 
@@ -484,13 +511,36 @@ export class WorkloadRegistry {
     // Only record the error if the workload still needs its addresses. It may have exited or been
     // detached while the attach was in progress.
     const isWanted = entry.spec !== null && entry.state === 'running';
-    entry.attachError = isWanted && !SILENT_ERRORS.has(code) ? text : null;
+    this.#update(entry, { attachError: isWanted && !SILENT_ERRORS.has(code) ? text : null });
     this.#endAttach(entry, nowMs);
   }
 
   /** Returns the next pending action, or null if there is none. */
   pollAction(): WorkloadRegistryAction | null {
     return this.#actions.shift() ?? null;
+  }
+
+  #read(id: string): WorkloadEntry | undefined {
+    const entry = this.#entries.get(id);
+    dependOn(entry ?? this);
+    return entry;
+  }
+
+  #readAll(): WorkloadEntry[] {
+    dependOn(this);
+    return [...this.#entries.values()];
+  }
+
+  #update(entry: WorkloadEntry, changes: Partial<AnnouncedFields>): void {
+    const keys = Object.keys(changes) as (keyof AnnouncedFields)[];
+    if (keys.every((key) => entry[key] === changes[key])) return;
+    Object.assign(entry, changes);
+    for (const source of [entry, this]) announce(source);
+  }
+
+  #delete(entry: WorkloadEntry): void {
+    this.#entries.delete(entry.id);
+    for (const source of [entry, this]) announce(source);
   }
 
   #containerState(id: string): ContainerState | null {
@@ -530,6 +580,7 @@ export class WorkloadRegistry {
       retryAtMs: 0,
     };
     this.#entries.set(id, entry);
+    announce(this);
     return entry;
   }
 
@@ -543,19 +594,19 @@ export class WorkloadRegistry {
     // The container is running but its bridge port is gone, so forget the port's name. Otherwise,
     // if the container engine later became unreachable, the missing port would be mistaken for an
     // exit.
-    entry.port = null;
+    this.#update(entry, { port: null });
     return true;
   }
 
   #updateLiveness(entry: WorkloadEntry, isRunning: boolean, nowMs: number): void {
     const wasDoubtful = entry.mayHaveExited;
     entry.mayHaveExited = !isRunning;
-    if (isRunning) entry.state = 'running';
+    if (isRunning) this.#update(entry, { state: 'running' });
     if (isRunning || entry.state === 'resting') return;
     // If the workload has no bridge port, wait for a second check before treating it as exited,
     // because the engine's start event may be delayed.
     if (entry.port === null && !wasDoubtful) return;
-    entry.state = 'resting';
+    this.#update(entry, { state: 'resting' });
     entry.endedAtMs = nowMs;
     this.#actions.push({ type: 'ended', id: entry.id });
   }
@@ -565,11 +616,8 @@ export class WorkloadRegistry {
     // Keep the attach settings only for containers, which can be restarted. If a network namespace
     // is later created with the same name, it is a different workload.
     const spec = isContainerId(id) ? entry.spec : null;
-    entry.state = 'stopped';
-    entry.port = null;
-    entry.routes = [];
-    entry.attachError = null;
-    if (spec === null && !isDetached) this.#entries.delete(id);
+    this.#update(entry, { state: 'stopped', port: null, routes: [], attachError: null });
+    if (spec === null && !isDetached) this.#delete(entry);
     this.#actions.push({ type: 'release-addresses', id }, { type: 'save' });
   }
 
@@ -604,6 +652,17 @@ export class WorkloadRegistry {
     }
   }
 }
+
+const isAttached = (entry: WorkloadEntry | undefined): boolean =>
+  entry?.state === 'running' && entry.port !== null;
+
+const toStored = ({ id, port, engine, spec, routes }: WorkloadEntry): StoredWorkload => ({
+  id,
+  port,
+  engine,
+  spec,
+  routes,
+});
 
 /** Returns the `net:` argument that requests an address in the same subnet. */
 export const subnetArgument = (cidr: string): string =>

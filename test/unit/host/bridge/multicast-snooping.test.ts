@@ -23,7 +23,7 @@ test('multicast snooping does not filter traffic to the TAP device, VMs or legac
   ];
   const filter = new MulticastSnooping();
   const changes = filter.planRepairs(bridge(true), links, 0);
-  assert.equal(filter.hasLegacyContainers, true);
+  assert.equal(filter.hasLegacyContainers.value, true);
   assert.deepEqual(
     changes,
     ['vethwe-tap', 'vethwepl4711', 'vnet0'].map((name) => ({

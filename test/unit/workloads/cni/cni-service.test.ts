@@ -50,7 +50,7 @@ test('after a reboot, stale pod addresses are released only once, even if the ro
         hostDeps: { ip: { links: () => [], link: () => null }, netns: { host: { inode: 1 } } },
         ipam: { client },
         workloadStore: open(),
-        env: { ...testEnv({ health }), scheduler: { every: () => () => {} } },
+        env: { ...testEnv({ health }), scheduler: { everyWhile: () => () => {} } },
       }),
     });
     await service.start();
@@ -84,8 +84,8 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
     if (isDiskFull) throw new Error('the disk is full');
   };
   let poll = (): unknown => null;
-  const every = (_ms: number, _name: string, task: () => unknown) => {
-    poll = task;
+  const everyWhile = (isOn: () => boolean, _ms: number, _name: string, task: () => unknown) => {
+    poll = () => isOn() && task();
     return () => {};
   };
   const section = {
@@ -102,7 +102,7 @@ test('a spooled DEL that fails is reported, delays a new ADD and is retried, unl
       ipam: { client: { release } },
       workloads: { registry: { getSpec: () => null } },
       workloadStore: { section: () => section },
-      env: { ...testEnv({ health }), scheduler: { every } },
+      env: { ...testEnv({ health }), scheduler: { everyWhile } },
     }),
   });
   await service.start();

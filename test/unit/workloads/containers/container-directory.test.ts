@@ -1,4 +1,5 @@
 /** Tests how container summaries are tracked, replicated and used to select DNS answers. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
@@ -6,6 +7,7 @@ import { LocalDnsZone } from '../../../../dns/local-zone.ts';
 import type { DnsNameEntry } from '../../../../dns/name-entry.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { ContainerHealth, ContainerState } from '../../../../lib/core/containers.ts';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
 import type { PeerPresence } from '../../../../mesh/records/peer-presence-tracker.ts';
@@ -241,6 +243,7 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
   const published: string[] = [];
   const cidrs = ['10.46.0.1/16', 'fd00::1/112'];
   const ports = [{ target: '7', ident: '7', portName: 'veth', cidrs }];
+  const bridgePorts = new OwnedFact<readonly number[]>([1]);
   const latest = { cidrs: [] as readonly string[] };
   const env = testEnv({ clock: { nowMs: () => host.nowMs, wallMs: () => 0 } });
   const context = testContext({
@@ -256,6 +259,7 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
     host: { attachments: async () => ports },
     workloads: {
       containerState: () => host.state,
+      bridgePorts,
       registry: {
         ports: () => new Map([['veth', id]]),
         isAttached: () => host.isAttached,
@@ -284,7 +288,7 @@ function createTracker(directory = createHost(H1).directory, stored: ContainerSu
     tracker.handleContainer({ kind: 'signalled', id, signal: number });
     return setImmediate();
   };
-  return { id, tracker, host, container, published, signal, ports, latest, env };
+  return { id, tracker, host, container, published, signal, ports, bridgePorts, latest, env };
 }
 
 test('a Compose service with a volume gets a warning while another host runs it too', async () => {
@@ -324,7 +328,7 @@ test('a Compose service with a volume gets a warning while another host runs it 
 });
 
 test("a summary follows the IPv4 addresses on all of the container's ports", async () => {
-  const { id, tracker, host, ports, latest } = createTracker();
+  const { id, tracker, host, ports, bridgePorts, latest } = createTracker();
   await tracker.check();
   assert.deepEqual(latest.cidrs, ['10.46.0.1/16']);
   const second = { target: id, ident: '7', portName: 'veth2', cidrs: ['10.47.0.1/16'] };
@@ -337,7 +341,7 @@ test("a summary follows the IPv4 addresses on all of the container's ports", asy
   await tracker.check();
   assert.deepEqual(latest.cidrs, ['10.46.0.1/16', '10.49.0.1/16']);
   ports.splice(1);
-  await tracker.handlePortsChanged();
+  bridgePorts.value = [2];
   await tracker.check();
   assert.deepEqual(latest.cidrs, ['10.46.0.1/16']);
 });

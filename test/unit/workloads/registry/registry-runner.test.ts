@@ -6,6 +6,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate } from 'node:timers/promises';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { WorkloadRegistryRunner } from '../../../../workloads/registry/registry-runner.ts';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
 import { testContext } from '../../../support/context.ts';
@@ -14,10 +15,10 @@ import { problemLines } from '../../../support/problems.ts';
 
 const ID = 'ab'.repeat(32);
 
-function rig(first: readonly string[] | null) {
+function rig() {
   const health = newHealth();
-  const state = { ports: first, interfaces: ['a'], nowMs: 0, saves: 0 };
-  let changes = 0;
+  const state = { nowMs: 0, saves: 0 };
+  const interfaces = new OwnedFact(['a']);
   const context = testContext({
     config: { engineSockets: [] },
     workloadStore: {
@@ -25,44 +26,47 @@ function rig(first: readonly string[] | null) {
       registerProvider: () => {},
       markDirty: () => void state.saves++,
     },
-    host: { interfaceNames: async () => new Set(state.interfaces), attachments: async () => [] },
+    host: { attachments: async () => [] },
     hostDeps: {
       netns: { findNamed: () => null },
-      monitor: { changeCount: () => ++changes },
+      monitor: { interfaces: () => ({ links: interfaces.value.map((name) => ({ name })) }) },
     },
     env: testEnv({ clock: { nowMs: () => state.nowMs, wallMs: () => 0 }, health }),
   });
   return {
     state,
     health,
-    workloads: new WorkloadRegistryRunner(context, () => state.ports),
+    interfaces,
+    context,
+    workloads: new WorkloadRegistryRunner(context),
   };
 }
 
-test('subscribers are notified once of a bridge port change, and again only if their handler fails', async () => {
-  const { state, workloads } = rig(['a']);
-  const calls: string[] = [];
-  let fails = true;
-  workloads.subscribe({
-    handlePortsChanged: async () => {
-      calls.push('changed');
-      if (fails) throw new Error('not now');
-    },
+test('workloads are polled only while one has no port, or is resting', async (t) => {
+  const { state, interfaces, context, workloads } = rig();
+  const { scheduler } = context.env;
+  let isPolling = false;
+  t.mock.method(scheduler, 'every', () => {
+    isPolling = true;
+    return () => (isPolling = false);
   });
-  await workloads.check();
-  state.ports = null;
-  await workloads.check();
-  assert.deepEqual(calls, [], 'a briefly missing bridge is ignored');
-  state.ports = ['a', 'b'];
-  await assert.rejects(workloads.check(), /not now/);
-  fails = false;
-  await workloads.check();
-  await workloads.check();
-  assert.deepEqual(calls, ['changed', 'changed']);
+  t.after(() => context.scope.stop());
+  workloads.start(context.scope);
+  const pollsAfter = (change: () => unknown): boolean => {
+    change();
+    scheduler.catchUp();
+    return isPolling;
+  };
+  assert.ok(pollsAfter(() => workloads.expectWorkload('blue')));
+  assert.ok(!pollsAfter(() => workloads.expectWorkload('blue', 'a')));
+  assert.ok(pollsAfter(() => (interfaces.value = [])));
+  assert.ok(pollsAfter(() => workloads.check()));
+  state.nowMs = 31_000;
+  assert.ok(!pollsAfter(() => workloads.check()));
 });
 
 test('every subscriber receives the container list, even if one subscriber throws', async () => {
-  const { workloads } = rig([]);
+  const { workloads } = rig();
   let notified = 0;
   const handleContainersListed = async (): Promise<void> => {
     notified += 1;
@@ -73,8 +77,8 @@ test('every subscriber receives the container list, even if one subscriber throw
   assert.equal(notified, 2);
 });
 
-test('a workload whose bridge port disappears loses its DNS names, pending requests and addresses', async () => {
-  const { state, workloads } = rig(['a']);
+test('a workload whose bridge port disappears loses its DNS names, pending requests and addresses', () => {
+  const { state, interfaces, workloads } = rig();
   const calls: string[] = [];
   workloads.setActionHandlers({
     names: {
@@ -90,17 +94,16 @@ test('a workload whose bridge port disappears loses its DNS names, pending reque
     },
   });
   workloads.expectWorkload('blue', 'a');
-  state.ports = [];
-  state.interfaces = [];
-  await workloads.check();
+  interfaces.value = [];
+  workloads.check();
   assert.deepEqual(calls, ['names of blue', 'requests of blue']);
   state.nowMs = 31_000;
-  await workloads.check();
+  workloads.check();
   assert.deepEqual(calls.slice(2), ['addresses of blue']);
 });
 
 test('a restarted container gets a new address if its old one is taken', async () => {
-  const { workloads, health } = rig([]);
+  const { workloads, health } = rig();
   const calls: string[] = [];
   workloads.addSpec(ID, { ...EMPTY_ATTACH_SPEC, cidrs: ['10.36.0.1/16'] });
   workloads.handleRestarted(ID);
