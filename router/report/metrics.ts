@@ -9,7 +9,7 @@ import { createHistogram } from 'node:perf_hooks';
 import { Counter, collectDefaultMetrics, Gauge, Registry } from 'prom-client';
 import type { RouterFeature } from '../../lib/api/router-feature.ts';
 import type { RouterStatusReport } from '../../lib/api/status-report.ts';
-import { PeriodicTask, TICK_MS } from '../../lib/core/io/periodic-task.ts';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import { ReportMetrics } from '../../lib/core/metrics.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
@@ -115,18 +115,12 @@ function addProcessMetrics({ registry }: { readonly registry: Registry }): void 
  */
 export function startEventLoopDelayGauge(): Gauge {
   const delays = createHistogram();
-  let lastTickMs: number | null = null;
-  new PeriodicTask(TICK_MS, () => {
-    const nowMs = performance.now();
-    const lateMs = nowMs - (lastTickMs ?? nowMs) - TICK_MS;
-    lastTickMs = nowMs;
-    // The histogram accepts only positive integers.
-    delays.record(Math.max(1, Math.round(lateMs * 1e3)));
-  });
+  // The histogram accepts only positive integers.
+  PeriodicTask.onWake = (lateMs) => delays.record(Math.max(1, Math.round(lateMs * 1e3)));
   const seconds = (microseconds: number): number => (delays.count === 0 ? 0 : microseconds / 1e6);
   return new Gauge({
     name: 'weave_event_loop_delay_seconds',
-    help: `Event loop delay of the control thread since the last scrape. It is sampled every ${TICK_MS} ms, so shorter stalls may be missed.`,
+    help: 'Event loop delay of the control thread since the last scrape. It is sampled about once a second, so shorter stalls may be missed.',
     labelNames: ['statistic'],
     registers: [],
     collect() {

@@ -9,6 +9,7 @@ import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { ContainerState } from '../../lib/core/containers.ts';
 import { errorText } from '../../lib/core/errors.ts';
 import { announce, announceAll, dependOn } from '../../lib/core/facts.ts';
+import { PeriodicTask } from '../../lib/core/io/periodic-task.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import {
   type ContainerEvent,
@@ -128,6 +129,7 @@ class WatchedEngine {
   #retryDelayMs = RETRY_BACKOFF.firstMs;
   #timer: NodeJS.Timeout | null = null;
   #timerDelayMs = 0;
+  #socketPoll: PeriodicTask | null = null;
   #endStream: (() => void) | null = null;
   #pingTimer: NodeJS.Timeout | undefined;
   #wasConnected = false;
@@ -156,8 +158,15 @@ class WatchedEngine {
   start(): void {
     this.#timer = null;
     this.#connectionGeneration++;
-    if (existsSync(this.socketPath)) void this.#connect(this.#connectionGeneration);
-    else this.#startLater(SOCKET_POLL_MS);
+    if (existsSync(this.socketPath)) {
+      this.#stopSocketPoll();
+      void this.#connect(this.#connectionGeneration);
+    } else this.#socketPoll ??= new PeriodicTask(SOCKET_POLL_MS, () => this.start());
+  }
+
+  #stopSocketPoll(): void {
+    this.#socketPoll?.stop();
+    this.#socketPoll = null;
   }
 
   resetBackoff(): void {
@@ -188,6 +197,7 @@ class WatchedEngine {
 
   stop(): void {
     this.#connectionGeneration++;
+    this.#stopSocketPoll();
     if (this.#timer !== null) clearTimeout(this.#timer);
     this.#timer = null;
     clearInterval(this.#pingTimer);

@@ -1,68 +1,75 @@
 /**
- * Runs all periodic tasks of a thread from a single timer. Sharing the timer reduces the wakeups of
- * an idle router from about ten per second to two. This matters because waking up costs more CPU
- * time than most of the tasks do.
+ * Runs all periodic tasks of a thread from a single timer, which sleeps until the next task is due.
+ * Waking up costs more CPU time than most of the tasks do, so they are due only on common ticks.
  */
 export const TICK_MS = 500;
 
-const tasks = new Set<PeriodicTask>();
-let timer: NodeJS.Timeout | null = null;
-let isOddTick = false;
+/** The tick on which each task is due next. */
+const dueTicks = new Map<PeriodicTask, number>();
+/** The tick on which the current sleep began, and its time. */
+let last = { tick: 0, atMs: 0 };
+let sleep: { readonly ticks: number; readonly timer: NodeJS.Timeout } | null = null;
 
 /** A periodic task, like `setInterval`, that does not keep the process alive. */
 export class PeriodicTask {
+  /** Called with the lateness of the timer, each time it fires. */
+  static onWake: (lateMs: number) => void = () => {};
   readonly #intervalTicks: number;
   readonly #work: () => void;
-  #ticksLeft: number;
 
   /**
    * Starts the task. The interval is rounded up to a multiple of 500 ms, and the first run may be
    * up to a second early.
    */
   constructor(intervalMs: number, work: () => void) {
-    this.#intervalTicks = Math.ceil(intervalMs / TICK_MS);
-    // Tasks with intervals of whole seconds share the even ticks, so that they find the CPU's
-    // caches warm.
-    this.#ticksLeft = this.#intervalTicks - (isOddTick ? 1 : 0);
+    this.#intervalTicks = Math.max(1, Math.ceil(intervalMs / TICK_MS));
     this.#work = work;
-    tasks.add(this);
-    timer ??= setInterval(tick, TICK_MS).unref();
+    const sleptTicks = Math.floor((performance.now() - last.atMs) / TICK_MS);
+    const tick = sleep === null ? 0 : last.tick + Math.min(sleptTicks, sleep.ticks - 1);
+    // Tasks with intervals of whole seconds share the even ticks.
+    const dueTick = tick + this.#intervalTicks - (this.#intervalTicks % 2 === 0 ? tick % 2 : 0);
+    dueTicks.set(this, dueTick);
+    if (sleep === null || dueTick < last.tick + sleep.ticks) PeriodicTask.#sleep(tick, dueTick);
   }
 
   /** Stops every task of this thread, for tests that share a process. */
   static stopAll(): void {
-    for (const task of tasks) task.stop();
+    for (const task of dueTicks.keys()) task.stop();
   }
 
   stop(): void {
-    tasks.delete(this);
-    if (tasks.size > 0 || timer === null) return;
-    clearInterval(timer);
-    timer = null;
-    isOddTick = false;
+    dueTicks.delete(this);
+    if (dueTicks.size > 0) return;
+    clearInterval(sleep?.timer);
+    sleep = null;
   }
 
-  tick(): void {
-    this.#ticksLeft -= 1;
-    if (this.#ticksLeft > 0) return;
-    this.#ticksLeft = this.#intervalTicks;
-    this.#work();
+  static #sleep(tick: number, untilTick: number): void {
+    clearInterval(sleep?.timer);
+    const ticks = untilTick - tick;
+    last = { tick, atMs: performance.now() };
+    sleep = { ticks, timer: setInterval(() => PeriodicTask.#wake(ticks), ticks * TICK_MS).unref() };
   }
-}
 
-function tick(): void {
-  isOddTick = !isOddTick;
-  // Iterate over a copy, because a task may start or stop other tasks. New tasks wait for the next
-  // tick.
-  for (const task of [...tasks]) {
-    try {
-      if (tasks.has(task)) task.tick();
-    } catch (error) {
-      // Rethrow the error on the next event loop iteration. It still crashes the process as an
-      // uncaught exception, but the remaining tasks get to run first.
-      setImmediate(() => {
-        throw error;
-      });
+  static #wake(ticks: number): void {
+    const [tick, atMs] = [last.tick + ticks, performance.now()];
+    PeriodicTask.onWake(atMs - last.atMs - ticks * TICK_MS);
+    last = { tick, atMs };
+    const due = [...dueTicks].flatMap(([task, dueTick]) => (dueTick <= tick ? task : []));
+    for (const task of due) dueTicks.set(task, tick + task.#intervalTicks);
+    // The next sleep begins first, because a task may start or stop other tasks.
+    const nextTick = Math.min(...dueTicks.values());
+    if (nextTick !== tick + ticks) PeriodicTask.#sleep(tick, nextTick);
+    for (const task of due) {
+      try {
+        if (dueTicks.has(task)) task.#work();
+      } catch (error) {
+        // Rethrow the error on the next event loop iteration. It still crashes the process as an
+        // uncaught exception, but the remaining tasks get to run first.
+        setImmediate(() => {
+          throw error;
+        });
+      }
     }
   }
 }

@@ -185,7 +185,7 @@ test('a stopped container engine is polled with backoff', async (t) => {
 
 test('an engine that starts after the router is noticed within a second', async (t) => {
   const { engine } = rig(t);
-  t.mock.timers.enable({ apis: ['setTimeout'] });
+  t.mock.timers.enable({ apis: ['setInterval'] });
   let polls = 0;
   const handlers = { onEvent: () => {}, onListed: () => {} };
   const watch = new ContainerEngineWatcher([engine.path], handlers, silentLogger, async () => {
