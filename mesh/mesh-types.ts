@@ -7,7 +7,7 @@ import type { Cidr, Ip } from '../lib/core/ip.ts';
 import type { Logger } from '../lib/core/log.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { Random } from '../lib/core/random.ts';
-import type { DialAction } from './dial/dialer.ts';
+import type { DialAction } from './dial/dial-types.ts';
 import type { KnownPeer } from './dial/known-neighbours.ts';
 import type { Gossip, GossipDeps } from './gossip/gossip.ts';
 import type { MemberKeyring, SignatureVerifier } from './members/keyring.ts';

@@ -328,7 +328,7 @@ export class Mesh {
       nowMs,
       countEvent,
       canReach: (peer) => this.canReach(peer),
-      formerEndpoints: () => this.#neighbours.dialer.punchedEndpoints(),
+      formerEndpoints: () => this.#neighbours.dialer.locations.punchedEndpoints(),
       onBytes: (connId, bytes, nowMs) => {
         try {
           sessions.handleBytes(connId, bytes, nowMs);
@@ -769,7 +769,7 @@ export class Mesh {
    * are dialled unless they appear in the topology. Call this before `start`.
    */
   rememberNeighbours(peers: readonly KnownPeer[]): void {
-    this.#neighbours.dialer.restoreNeighbours(peers);
+    this.#neighbours.dialer.locations.restoreNeighbours(peers);
   }
 
   /** Returns the other hosts' records that should survive a restart, as gossip messages in hex. */
@@ -1015,7 +1015,8 @@ export class Mesh {
     return {
       shortId: () => table.self.shortId,
       nickname: () => table.self.nickname,
-      isKnown: (name) => table.peers.has(name) || this.#neighbours.dialer.isKnownNeighbour(name),
+      isKnown: (name) =>
+        table.peers.has(name) || this.#neighbours.dialer.locations.neighbours.has(name),
       uidOf: (name) => table.peers.get(name)?.uid || undefined,
       addressOf: (name) => findPeerAddress(name, table.peers.values()),
       isTopologyFull: (name) => table.isFull && !table.peers.has(name),

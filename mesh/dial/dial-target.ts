@@ -2,6 +2,7 @@
 
 import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import { CLOSE_CODE_CONNECTED_TO_SELF } from '../peer/close-reasons.ts';
 
 /** Backoff before the second attempt, before jitter is applied. */
 export const INITIAL_DIAL_BACKOFF_MS = 2_000;
@@ -10,7 +11,7 @@ export const MAX_DIAL_BACKOFF_MS = 6 * 60_000;
 const BACKOFF = { firstMs: INITIAL_DIAL_BACKOFF_MS, maxMs: MAX_DIAL_BACKOFF_MS, factor: 1.5 };
 
 /** Minimum delay before redialling an address at which this router connected to itself. */
-export const SELF_DIAL_BACKOFF_MS = 30_000;
+const SELF_DIAL_BACKOFF_MS = 30_000;
 /**
  * Maximum delay between attempts to dial an unreachable host. The delay is short, so that the
  * connection recovers soon after an outage. If there are many targets, the dialer raises this
@@ -22,7 +23,7 @@ export const DIAL_BACKOFF_PER_TARGET_MS = 100;
  * If a session ends more than this long after it was dialled, the backoff is reset and the target
  * is redialled immediately.
  */
-export const BACKOFF_RESET_AFTER_MS = 60_000;
+const BACKOFF_RESET_AFTER_MS = 60_000;
 /**
  * How a peer is redialled after its session has gone silent, for example during a router's reboot.
  * The short timeout cuts off the kernel's SYN backoff, so a SYN leaves at least every two seconds.
@@ -102,4 +103,28 @@ export class DialTarget {
     this.nextAttemptAtMs = nowMs + this.backoffMs * (0.5 + jitter);
     this.backoffMs = nextBackoffMs(BACKOFF, this.backoffMs);
   }
+}
+
+export type Retry =
+  | { readonly kind: 'next-address' }
+  | { readonly kind: 'now' }
+  | { readonly kind: 'later'; readonly backoffMs: number };
+
+/** Decides when to dial a target again, after a session that it had opened has ended. */
+export function decideRetry(
+  { state, nextAttemptAtMs, backoffMs }: Readonly<DialTarget>,
+  { code, isOutage, hasNextAddress }: { code: string; isOutage: boolean; hasNextAddress: boolean },
+  nowMs: number,
+): Retry {
+  if (hasNextAddress) return { kind: 'next-address' };
+  // A socket error, such as a NAT's reset, does not show that the peer refuses this host.
+  const isBroken = state === 'connected' && code.startsWith('socket-');
+  const resetAfterMs = isBroken ? OUTAGE_REDIAL.timeoutMs : BACKOFF_RESET_AFTER_MS;
+  if (isOutage || nowMs > nextAttemptAtMs + resetAfterMs) return { kind: 'now' };
+  // A host that is joining is about to start its router.
+  if (code === 'join-client') return { kind: 'later', backoffMs: INITIAL_DIAL_BACKOFF_MS };
+  // This router has connected to itself. Do not give up on the address, because an attacker on the
+  // path may have reflected the connection. Retry slowly instead.
+  const leastMs = code === CLOSE_CODE_CONNECTED_TO_SELF ? SELF_DIAL_BACKOFF_MS : 0;
+  return { kind: 'later', backoffMs: Math.max(backoffMs, leastMs) };
 }

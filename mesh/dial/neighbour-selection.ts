@@ -136,7 +136,7 @@ export class NeighbourSelection {
 
   /** Returns the sessions with the peers that the given hostnames or addresses refer to. */
   #sessionsAt(texts: readonly string[]): AdmittedSession[] {
-    const targets = texts.map((text) => this.dialer.matchTarget(text));
+    const targets = texts.map((text) => this.dialer.locations.matchTarget(text));
     return [...this.#deps.sessions.table.admitted()].filter(({ remoteAddr, introduction }) =>
       targets.some(
         ({ matches, peers }) => matches(remoteAddr) || peers.includes(introduction.name),
@@ -157,7 +157,7 @@ export class NeighbourSelection {
   /** Marks an absent peer as removed. Returns true if the peer was a known neighbour. */
   remove(peer: PeerName, nowMs: number): boolean {
     if (this.#deps.topology.peers.has(peer)) return false;
-    const wasKnown = this.dialer.isKnownNeighbour(peer);
+    const wasKnown = this.dialer.locations.neighbours.has(peer);
     this.#dismiss(peer, 'removed');
     this.dialer.refreshTargets(nowMs);
     this.saveTargets();
@@ -181,7 +181,12 @@ export class NeighbourSelection {
   handleAdmitted(session: AdmittedSession, nowMs: number): void {
     const { outbound, remoteAddr, target = remoteAddr, introduction } = session;
     this.#deps.linkSelector.noteLinkAdded(this.#deps.topology.peers, nowMs);
-    if (session.isPunched) this.dialer.handlePunched(introduction, remoteAddr);
+    if (session.isPunched)
+      this.dialer.locations.handlePunched(
+        introduction,
+        remoteAddr,
+        this.#deps.endpoints.usable(introduction.name),
+      );
     else if (outbound) this.dialer.handleConnected(target, introduction.name, nowMs);
     else this.dialer.refreshTargets(nowMs);
     // After a crash, only the saved list tells which peer was at which address.
@@ -196,7 +201,7 @@ export class NeighbourSelection {
     const remoteName = session.hasProvedName ? (connection.introduction?.name ?? null) : null;
     const peer = remoteName === this.#localPeer ? null : remoteName;
     const isLast = peer !== null && this.#deps.sessions.table.byPeer(peer) === undefined;
-    if (isLast && this.isForgotten(peer)) this.dialer.forgetNeighbour(peer);
+    if (isLast && this.isForgotten(peer)) this.dialer.locations.neighbours.delete(peer);
     if (outbound && !session.isPunched)
       this.dialer.handleEnded(target, reason, peer, nowMs, remoteAddr);
     else if (isAdmitted(session)) this.dialer.refreshTargets(nowMs);
@@ -263,8 +268,8 @@ export class NeighbourSelection {
     this.#savedTargetsFingerprint = this.#targetsFingerprint();
     this.#deps.onTargetsChanged({
       type: 'targets-changed',
-      texts: this.dialer.configuredTargets(),
-      neighbours: this.dialer
+      texts: this.dialer.locations.configured.targetsAsEntered,
+      neighbours: this.dialer.locations
         .knownPeers()
         .map((peer) => (this.isForgotten(peer.name) ? { ...peer, isForgotten: true } : peer)),
     });
@@ -280,10 +285,10 @@ export class NeighbourSelection {
 
   /** Returns a fingerprint of the known neighbours and configured peers, for detecting changes. */
   #targetsFingerprint(): string {
-    const neighbours = this.dialer
+    const neighbours = this.dialer.locations
       .knownPeers()
       .map((peer) => JSON.stringify([peer, this.isForgotten(peer.name)]));
-    return [...neighbours.sort(), ...this.dialer.configuredTargets()].join();
+    return [...neighbours.sort(), ...this.dialer.locations.configured.targetsAsEntered].join();
   }
 
   #dismiss(peer: PeerName, what: PeerDepartureKind): void {

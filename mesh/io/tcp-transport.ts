@@ -27,7 +27,7 @@ import {
 } from '../../lib/sys/socket-options.ts';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.ts';
 import type { DialError } from '../dial/dial-target.ts';
-import type { DialAction } from '../dial/dialer.ts';
+import type { DialAction } from '../dial/dial-types.ts';
 import type { NewTcpConnection } from '../peer/connection.ts';
 import { HappyEyeballs } from './happy-eyeballs.ts';
 import { createListenError, describeDialFailure } from './socket-errors.ts';

@@ -2,7 +2,8 @@
 import { formatDuration } from '../../lib/core/duration.ts';
 import { formatCidr } from '../../lib/core/ip.ts';
 import { type PeerName, UNKNOWN_PEER } from '../../lib/core/peer-name.ts';
-import type { Dialer, DialTargetStatus } from '../dial/dialer.ts';
+import type { DialTargetStatus } from '../dial/dial-types.ts';
+import type { Dialer } from '../dial/dialer.ts';
 import type { Gossip } from '../gossip/gossip.ts';
 import type { MeshOptions } from '../mesh-types.ts';
 import { selectProtocolVersionRange } from '../peer/handshake.ts';
@@ -89,7 +90,7 @@ export function buildMeshStatus(options: MeshOptions, source: MeshStatusSources)
     avoidedLinks: [...source.avoidedLinks].map(([peer, reason]) => ({ peer, reason })),
     holePunchFailures: source.holePunchFailures,
     terminationCount: sessions.terminationCount,
-    targets: dialer.configuredTargets(),
+    targets: dialer.locations.configured.targetsAsEntered,
     trustedSubnets: options.trustedSubnets.map(formatCidr),
     ...(forceTcp.length > 0 && { forceTcp }),
     counters: countersOf(source),

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ip } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { DialAction } from '../../../mesh/dial/dialer.ts';
+import type { DialAction } from '../../../mesh/dial/dial-types.ts';
 import { selectEndpoints } from '../../../mesh/pair/host-endpoints.ts';
 import { encodeNatCandidates } from '../../../mesh/pair/nat-candidates.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';

@@ -4,7 +4,7 @@ import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { HostKey } from '../../../lib/core/crypto/host-key.ts';
 import { generateNetworkPassword } from '../../../lib/core/crypto/network-password.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import type { DialAction } from '../../../mesh/dial/dialer.ts';
+import type { DialAction } from '../../../mesh/dial/dial-types.ts';
 import type { MembershipOptions } from '../../../mesh/members/membership-types.ts';
 import { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import { networkPassword } from '../../support/members.ts';

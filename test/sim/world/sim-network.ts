@@ -7,7 +7,7 @@
 import assert from 'node:assert/strict';
 import { type Ip, joinHostPort, parseEndpoint, parseIp } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
-import type { DialAction } from '../../../mesh/dial/dialer.ts';
+import type { DialAction } from '../../../mesh/dial/dial-types.ts';
 import { EventQueue } from './event-queue.ts';
 import { HostKeys } from './host-keys.ts';
 import type { SeededRandom } from './seeded-random.ts';

@@ -1,6 +1,6 @@
 /** Interfaces shared by the components of the mesh simulation. */
 
-import type { DialAction } from '../../../mesh/dial/dialer.ts';
+import type { DialAction } from '../../../mesh/dial/dial-types.ts';
 import type { Mesh } from '../../../mesh/mesh.ts';
 import type { EventQueue } from './event-queue.ts';
 import type { HostKeys } from './host-keys.ts';

@@ -1,20 +1,17 @@
 /** Tests the dialer with a fake clock that jumps from one timer to the next. */
+
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseIp } from '../../../../lib/core/ip.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { MAX_DISCOVERED_TARGETS } from '../../../../mesh/dial/choose-addresses.ts';
 import {
   INITIAL_DIAL_BACKOFF_MS,
   MAX_DIAL_BACKOFF_MS,
   MAX_UNREACHABLE_BACKOFF_MS,
 } from '../../../../mesh/dial/dial-target.ts';
-import {
-  Dialer,
-  type DialerMeshState,
-  type DialerOptions,
-  MAX_CONCURRENT_DISCOVERY_DIALS,
-  MAX_DISCOVERED_TARGETS,
-} from '../../../../mesh/dial/dialer.ts';
+import type { DialerMeshState, DialerOptions } from '../../../../mesh/dial/dial-types.ts';
+import { Dialer, MAX_CONCURRENT_DISCOVERY_DIALS } from '../../../../mesh/dial/dialer.ts';
 import { ABSENT_NEIGHBOUR_EXPIRY_MS } from '../../../../mesh/dial/known-neighbours.ts';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
@@ -101,7 +98,7 @@ test("configured peers are dialled immediately, and their port defaults to the l
     '10.0.0.2:9 direct',
     '[fe80::1]:7000 direct',
   ]);
-  assert.deepEqual(dialer.configuredTargets(), ['a', 'b:9', 'c']);
+  assert.deepEqual(dialer.locations.configured.targetsAsEntered, ['a', 'b:9', 'c']);
   assert.equal(dialer.nextTimeoutMs(), Infinity);
 });
 
@@ -157,7 +154,7 @@ test('a broken connection is redialled immediately, unless it broke at once', ()
 test('saved neighbours are dialled quickly for five minutes after a start', () => {
   const { dialer } = setup();
   const address = '10.0.0.1:6783';
-  dialer.restoreNeighbours([{ name: OTHER, address }]);
+  dialer.locations.restoreNeighbours([{ name: OTHER, address }]);
   dialer.start(0);
   dialer.refreshTargets(0);
   for (let nowMs = 0; nowMs < 400_000; dialer.handleTimeout(nowMs)) {
@@ -201,7 +198,7 @@ test('former neighbours that have left the topology are redialled for one day', 
   for (const name of [other, third]) world.connectedPeers.add(name);
   dialer.refreshTargets(0);
   assert.deepEqual(dials(dialer), []);
-  const known = dialer.knownPeers();
+  const known = dialer.locations.knownPeers();
   assert.deepEqual(known, [
     { name: other, address: '10.0.0.2:6783' },
     { name: third, address: '10.0.0.3:7000' },
@@ -213,14 +210,14 @@ test('former neighbours that have left the topology are redialled for one day', 
   dialer.refreshTargets(1000);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783', '10.0.0.3:7000']);
   dialer.refreshTargets(10 * ABSENT_NEIGHBOUR_EXPIRY_MS);
-  assert.ok(dialer.isKnownNeighbour(other), 'an isolated host forgets no peers');
+  assert.ok(dialer.locations.neighbours.has(other), 'an isolated host forgets no peers');
 
   world.connections.push({ remoteAddr: '10.0.0.4:6783', outbound: true });
   world.keyIds.set(third, 'key');
   dialer.refreshTargets(11 * ABSENT_NEIGHBOUR_EXPIRY_MS);
   dialer.refreshTargets(12 * ABSENT_NEIGHBOUR_EXPIRY_MS + 1);
   assert.deepEqual(
-    [dialer.isKnownNeighbour(other), dialer.isKnownNeighbour(third)],
+    [dialer.locations.neighbours.has(other), dialer.locations.neighbours.has(third)],
     [false, true],
     'a member does not expire',
   );
@@ -397,7 +394,7 @@ test('replacing or forgetting configured peers stops retries but keeps existing 
   dialer.handleAttemptFailed('10.0.0.2:6783', REFUSED, 1);
   dialer.connect([item('c', '10.0.0.3')], true, 2);
   assert.deepEqual(dials(dialer), ['10.0.0.3:6783 direct']);
-  assert.deepEqual(dialer.configuredTargets(), ['c']);
+  assert.deepEqual(dialer.locations.configured.targetsAsEntered, ['c']);
   assert.equal(stateOf(dialer, '10.0.0.2:6783'), undefined);
   assert.equal(stateOf(dialer, '10.0.0.1:6783')?.state, 'connected');
   world.connections.pop();
@@ -637,34 +634,37 @@ test('a hostname can be forgotten by its IP address if the router uses another p
   const { dialer } = setup({ ownPort: 7000 });
   dialer.connect([item('a', '10.0.0.1')], false, 0);
   dialer.forget(['10.0.0.1'], 1);
-  assert.deepEqual(dialer.configuredTargets(), []);
+  assert.deepEqual(dialer.locations.configured.targetsAsEntered, []);
 });
 
 test('forgetting a peer does not affect a configured peer on another port of the same NAT', () => {
   const { dialer } = setup();
   const staying = { name: 3 as PeerName, address: '192.0.2.1:7002' };
-  dialer.restoreNeighbours([{ name: OTHER, address: '192.0.2.1:7001' }, staying]);
+  dialer.locations.restoreNeighbours([{ name: OTHER, address: '192.0.2.1:7001' }, staying]);
   dialer.connect([item('a:7001', '192.0.2.1', 7001), item('a:7002', '192.0.2.1', 7002)], false, 0);
   assert.deepEqual(dialer.forget(['a:7001'], 1), [OTHER]);
-  assert.deepEqual(dialer.knownPeers(), [staying]);
+  assert.deepEqual(dialer.locations.knownPeers(), [staying]);
 });
 
 test('a former neighbour is not given up when its LAN announcements stop', () => {
   const { dialer } = setup();
   const text = 'lan 10.0.0.2:6783';
-  dialer.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
+  dialer.locations.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
   dialer.connect([item(text, '10.0.0.2')], false, 0);
   assert.deepEqual(dialer.forget([text], 1), []);
-  assert.deepEqual(dialer.configuredTargets(), []);
-  assert.ok(dialer.isKnownNeighbour(OTHER));
+  assert.deepEqual(dialer.locations.configured.targetsAsEntered, []);
+  assert.ok(dialer.locations.neighbours.has(OTHER));
 });
 
 test('a configured peer is dropped at startup if a crash kept its removal from being applied', () => {
   const { world, dialer } = setup();
   world.standings.set(OTHER, 'removed');
-  dialer.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
+  dialer.locations.restoreNeighbours([{ name: OTHER, address: '10.0.0.2:6783' }]);
   dialer.connect([item('b', '10.0.0.2')], false, 0);
-  assert.deepEqual([dialer.configuredTargets(), dialer.knownPeers()], [[], []]);
+  assert.deepEqual(
+    [dialer.locations.configured.targetsAsEntered, dialer.locations.knownPeers()],
+    [[], []],
+  );
   dialer.connect([item('b', '10.0.0.2')], false, 1);
   assert.deepEqual(dials(dialer), ['10.0.0.2:6783 direct']);
 });
@@ -689,7 +689,7 @@ const ADDRESS_SOURCES: Record<string, (rig: ReturnType<typeof setup>, ips: strin
       ips.map((ip) => withPort(ip, '.')),
     ),
   'saved neighbours': ({ dialer }, ips) =>
-    dialer.restoreNeighbours(
+    dialer.locations.restoreNeighbours(
       ips.map((ip, index) => ({ name: (10 + index) as PeerName, address: withPort(ip) })),
     ),
   'LAN discovery': ({ dialer }, ips) =>
@@ -774,7 +774,7 @@ test('a configured address is kept if gossip places a peer there that is then re
   world.peers = [];
   world.standings.set(7 as PeerName, 'removed');
   dialer.refreshTargets(1_000);
-  assert.deepEqual(dialer.configuredTargets(), ['a']);
+  assert.deepEqual(dialer.locations.configured.targetsAsEntered, ['a']);
   assert.equal(stateOf(dialer, '192.0.2.3:6783')?.peer, 7, 'the status explains the silence');
 });
 

@@ -20,7 +20,7 @@ import { type Ip, parseIp } from '../../../../lib/core/ip.ts';
 import { silentLogger } from '../../../../lib/core/log.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { getIntSocketOption, IPPROTO_TCP, TCP_MAXSEG } from '../../../../lib/sys/socket-options.ts';
-import type { DialAction } from '../../../../mesh/dial/dialer.ts';
+import type { DialAction } from '../../../../mesh/dial/dial-types.ts';
 import { listAdvertisedAddresses } from '../../../../mesh/io/advertised-addresses.ts';
 import { MeshRunner } from '../../../../mesh/io/mesh-runner.ts';
 import { resolveTarget, sortAddressesForDialling } from '../../../../mesh/io/resolve-target.ts';
