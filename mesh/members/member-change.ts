@@ -1,9 +1,10 @@
 /** Decides which hosts and signed entries survive a removal of hosts or a password rotation. */
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Mesh } from '../mesh.ts';
+import { formatCertificateKey } from './first-seen-times.ts';
 import { formatFullGrantKey, listHolders, listNamedHolders } from './grants.ts';
 import type { MemberSummary, PolicySummary, PreparedRotation } from './membership-types.ts';
-import { formatCertificateKey, type NetworkMembership } from './network-membership.ts';
+import type { NetworkMembership } from './network-membership.ts';
 import { formatPolicyKey } from './trust-store.ts';
 
 interface Network {

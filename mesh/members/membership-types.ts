@@ -65,6 +65,14 @@ export interface UsedJoinToken {
   readonly hosts: ReadonlySet<PeerName>;
 }
 
+export interface PolicyChange extends Pick<PolicyEntry, 'type' | 'text' | 'isActive'> {
+  /**
+   * The entry's version in the caller's own saved state. The change must supersede it, because
+   * other hosts still have that version even if this host has lost its trust records.
+   */
+  readonly savedVersion?: number | undefined;
+}
+
 /** The latest state of a rule, a route approval or a grant. */
 export interface PolicySummary extends PolicyEntry {
   /** The Unix time in milliseconds at which this host first saw the policy entry in effect. */

@@ -15,10 +15,10 @@ const SECTIONS: Readonly<Record<string, readonly Limit[]>> = {
     ['Rules', 'features/access/rules/rule.ts MAX_RULES'],
     [
       'Route approvals, grants, publications and placed services together',
-      'mesh/members/network-membership.ts MAX_POLICIES_BESIDE_RULES',
+      'mesh/members/policy-limits.ts MAX_POLICIES_BESIDE_RULES',
       'The grants that a new rule needs may exceed it.',
     ],
-    ['Those and the rules together', 'mesh/members/network-membership.ts MAX_POLICIES'],
+    ['Those and the rules together', 'mesh/members/policy-limits.ts MAX_POLICIES'],
     [
       'Signed changes since the last password rotation',
       'mesh/members/trust-store.ts records',

@@ -223,11 +223,11 @@ test('former neighbours that have left the topology are redialled for one day', 
   );
 
   const next = setup().dialer;
-  next.restoreNeighbours(known);
+  next.locations.restoreNeighbours(known);
   next.refreshTargets(0);
   assert.deepEqual(dials(next), ['10.0.0.2:6783', '10.0.0.3:7000']);
   next.connect([], true, 1);
-  assert.deepEqual(next.knownPeers(), [], 'a new peer list replaces the known peers');
+  assert.deepEqual(next.locations.knownPeers(), [], 'a new peer list replaces the known peers');
 });
 
 test('a peer is redialled immediately if its session lasted over a minute, and with backoff otherwise', () => {
