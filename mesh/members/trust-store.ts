@@ -67,6 +67,8 @@ const MAX_INVALID_LINKS = 8;
 /** The result of merging all certificates that have the same host key and peer name. */
 export interface CertifiedHostKey extends HostCertificate {
   readonly keyId: string;
+  /** The `rankOrigin` of the certificate from which `author` and `tokenId` come. */
+  readonly originRank: string;
   /**
    * The trust records that contain this key's certificates, oldest first. The snapshot records that
    * password rotations create are not included.
@@ -511,12 +513,10 @@ export class TrustStore {
 
   #addCertificate(entry: HostCertificate, record: TrustRecord): void {
     const known = this.findCertificate(entry.name, entry.publicKey);
-    // An admin host can have both a self-issued certificate and one from the host that admitted it.
-    // Prefer the admitting host's certificate, because it records who admitted the member.
-    const isMoreInformative = known === null || rankIssuer(entry) < rankIssuer(known);
+    const origin = { ...entry, originRank: rankOrigin(entry) };
     const records = known?.records ?? [];
     const merged: CertifiedHostKey = {
-      ...(isMoreInformative ? entry : known),
+      ...(known === null || origin.originRank < known.originRank ? origin : known),
       isAdmin: entry.isAdmin || known?.isAdmin === true,
       wasAdmin: entry.wasAdmin || known?.wasAdmin,
       hostName: latestHostName(entry.hostName, known?.hostName),
@@ -603,9 +603,13 @@ function mergeUnknownFields(
   return { flags: a.flags | b.flags, extension };
 }
 
-/** Returns a string that sorts self-issued certificates last, and others in a fixed order. */
-const rankIssuer = ({ author, name, tokenId }: HostCertificate): string =>
-  `${Number(author === name)} ${author} ${tokenId}`;
+/**
+ * Orders the certificates of one key. The first says which admin admitted the host, and with which
+ * token. Certificates have no date, but a host only goes from ephemeral to permanent and from
+ * worker to admin, so it keeps its first token's grants. A self-issued certificate comes last.
+ */
+const rankOrigin = ({ author, name, isAdmin, ephemeral, tokenId }: HostCertificate): string =>
+  [author === name, isAdmin, ephemeral === undefined, author, tokenId].join(' ');
 
 /**
  * Returns the priority of a revocation, which decides between several revocations of the same key.

@@ -82,6 +82,22 @@ test('a member that joins again gets the grants of its second token', () => {
   assert.deepEqual(grantsOf(2), ['db']);
 });
 
+for (const [change, isAdmin] of [
+  ['promoted', true],
+  ['made permanent', false],
+] as const) {
+  test(`a worker that is ${change} keeps its first token's grants, however the IDs sort`, async () => {
+    for (const tokenId of ['01'.repeat(8), 'ff'.repeat(8)]) {
+      const { members, rotate, withdraw, grantsOf } = start();
+      members.admit(identityOf(2), FLEET);
+      members.admit(identityOf(2), { isAdmin, tokenId });
+      await rotate();
+      if (isAdmin) withdraw(peerOf(2), '*');
+      assert.deepEqual(grantsOf(2), ['ci', 'web']);
+    }
+  });
+}
+
 test("a token's grant is withdrawn from all of its hosts, and a later join does not restore it", () => {
   const { members, grant, withdraw, grantsOf } = start();
   members.admit(identityOf(2), FLEET);
