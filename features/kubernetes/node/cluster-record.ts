@@ -83,7 +83,7 @@ const peersSchema = z.object({
         PeerName: peerNameSchema,
         NodeName: z.string(),
         NodeUID: z.string().optional(),
-        /** Used only in `MORE_PEERS`. Earlier versions delete the annotation of an unknown peer. */
+        /** Used only in `MORE_PEERS`, whose peers have no annotations of their own. */
         Reclaimer: z.string().optional(),
       }),
     )
@@ -107,7 +107,7 @@ const markerKey = (peer: string): string => PREFIX + peer.replace(/[^A-Za-z0-9\-
  */
 export function decodeClusterRecord(annotations: Annotations): ClusterRecord {
   const first = parsePeers(annotations[PEERS]);
-  // A router that has been rolled back does not read `MORE_PEERS`, and registers a second time.
+  // Weave Net 2 does not read `MORE_PEERS`, so a node that returns to it registers a second time.
   const names = new Set(first.map(({ PeerName }) => PeerName));
   const more = parsePeers(annotations[MORE_PEERS]).filter(({ PeerName }) => !names.has(PeerName));
   const stored = [...first, ...more];
@@ -149,52 +149,37 @@ export function encodeClusterRecord(annotations: Annotations, record: ClusterRec
     NodeName: node,
     NodeUID: nodeUid,
   }));
-  const first = list.slice(0, countAnnotatedPeers(list, parsePeers(annotations[PEERS])));
+  const encoded = Object.fromEntries(kept);
+  const removed = [...record.removedPeers].slice(-MAX_REMOVED_PEERS);
+  if (removed.length > 0) encoded[REMOVED_PEERS] = JSON.stringify(Object.fromEntries(removed));
+  if (record.isEncrypted) encoded[ENCRYPTED] = 'true';
+  const markers = [...record.reclaimers].map(([peer, reclaimer]) => [markerKey(peer), reclaimer]);
+  const otherText = [...Object.entries(encoded), ...markers, PEERS, '{"Peers":[]}'].flat().join('');
+  const freeBytes = MAX_ANNOTATION_BYTES - Buffer.byteLength(otherText);
+  const first = list.slice(0, countAnnotatedPeers(list, freeBytes));
   const more = list
     .slice(first.length)
     .map((entry) => ({ ...entry, Reclaimer: record.reclaimers.get(entry.PeerName) }));
-  const encoded = Object.fromEntries(kept);
   for (const { PeerName } of first) {
     const reclaimer = record.reclaimers.get(PeerName);
     if (reclaimer !== undefined) encoded[markerKey(PeerName)] = reclaimer;
   }
-  const removed = [...record.removedPeers].slice(-MAX_REMOVED_PEERS);
-  if (removed.length > 0) encoded[REMOVED_PEERS] = JSON.stringify(Object.fromEntries(removed));
-  if (record.isEncrypted) encoded[ENCRYPTED] = 'true';
-  const usedBytes = Buffer.byteLength(Object.entries(encoded).flat().join('') + PEERS);
-  encoded[PEERS] = formatPeersWithin(first, MAX_ANNOTATION_BYTES - usedBytes);
+  encoded[PEERS] = JSON.stringify({ Peers: first });
   if (more.length > 0) encoded[MORE_PEERS] = JSON.stringify({ Peers: more });
   return encoded;
 }
 
 /**
- * Returns how many peers, from the start of the list, belong in the annotation. An unchanged entry
- * never leaves it, because a router of an earlier version would conclude that it has been removed.
+ * Returns how many peers, from the start of the list, belong in the annotation. Weave Net 2's
+ * entries, which have no UID, may fill it completely, because those routers read nothing else.
  */
-function countAnnotatedPeers(list: readonly StoredPeer[], before: readonly StoredPeer[]): number {
-  const annotated = new Set(before.map((entry) => JSON.stringify(entry)));
+function countAnnotatedPeers(list: readonly StoredPeer[], freeBytes: number): number {
   let bytes = 0;
   const count = list.findIndex((entry) => {
-    const text = JSON.stringify(entry);
-    bytes += text.length + 1;
-    return bytes > MAX_PEERS_BYTES && !annotated.has(text);
+    bytes += JSON.stringify(entry).length + 1;
+    return bytes > freeBytes || (bytes > MAX_PEERS_BYTES && entry.NodeUID !== undefined);
   });
   return count < 0 ? list.length : count;
-}
-
-/**
- * Formats the annotation's peers. If an earlier version has filled the annotations, this makes room
- * by omitting as few UIDs as possible. Their routers add them again.
- */
-function formatPeersWithin(peers: readonly StoredPeer[], maxBytes: number): string {
-  let excessBytes = JSON.stringify({ Peers: peers }).length - maxBytes;
-  const shortened = peers.map((entry) => {
-    if (excessBytes <= 0) return entry;
-    const shorter = { ...entry, NodeUID: undefined };
-    excessBytes -= JSON.stringify(entry).length - JSON.stringify(shorter).length;
-    return shorter;
-  });
-  return JSON.stringify({ Peers: shortened });
 }
 
 /** Returns whether a node may choose a password and a pod range, and found a network. */

@@ -22,7 +22,7 @@ const ALL = generateClusterPeers(5000);
 const nameAt = (index: number): string => ALL.at(index)?.peer ?? '';
 const namesOf = (peers: readonly ClusterPeer[]): string[] => peers.map(({ peer }) => peer);
 const sizeOf = (fields: Annotations): number => Object.entries(fields).flat().join('').length;
-/** Returns the part of the record that earlier versions read. */
+/** Returns the part of the record that Weave Net 2 reads. */
 const withoutData = ({ [MORE_PEERS]: _, ...annotations }: Annotations): Annotations => annotations;
 
 test('the record of 5,000 nodes fits into the ConfigMap, and every node can be reclaimed', async () => {
@@ -53,28 +53,34 @@ test('the record of 5,000 nodes fits into the ConfigMap, and every node can be r
   assert.deepEqual(configMap.data, {});
 });
 
-test('annotations that an earlier version has filled keep their peers, and new nodes still register', () => {
-  const old = ALL.slice(0, 1600);
-  const Peers = old.map(({ peer, node, nodeUid }) => ({
+/** Returns annotations that have room for no further byte. */
+function fillAnnotations(peers: readonly ClusterPeer[]): Annotations {
+  const Peers = peers.map(({ peer, node, nodeUid }) => ({
     PeerName: peer,
     NodeName: node,
     NodeUID: nodeUid,
   }));
   const listed = { [PEERS]: JSON.stringify({ Peers }), padding: '' };
-  const full = { ...listed, padding: 'x'.repeat(MAX_ANNOTATION_BYTES - sizeOf(listed)) };
-  const joined = addPeerToClusterRecord(decodeClusterRecord(full), ALL[1600] as ClusterPeer);
-  const grown = encodeClusterRecord(full, joined);
-  assert.deepEqual(withoutData(grown), full);
-  assert.deepEqual(decodeClusterRecord(grown).peers, ALL.slice(0, 1601));
+  return { ...listed, padding: 'x'.repeat(MAX_ANNOTATION_BYTES - sizeOf(listed)) };
+}
 
-  const reserved = encodeClusterRecord(
-    grown,
-    reserveAddressRangeTakeover(joined, nameAt(5), nameAt(9)),
-  );
-  assert.ok(sizeOf(withoutData(reserved)) <= MAX_ANNOTATION_BYTES);
-  const { peers, reclaimers } = decodeClusterRecord(withoutData(reserved));
-  assert.deepEqual(namesOf(peers), namesOf(old));
-  assert.equal(reclaimers.get(nameAt(5)), nameAt(9));
+test('full annotations lose no peer, and a new node and a reservation still fit', () => {
+  const full = fillAnnotations(ALL.slice(0, 1600));
+  const joined = addPeerToClusterRecord(decodeClusterRecord(full), ALL[1600] as ClusterPeer);
+  const record = reserveAddressRangeTakeover(joined, nameAt(5), nameAt(9));
+  const grown = encodeClusterRecord(full, record);
+  assert.ok(sizeOf(withoutData(grown)) <= MAX_ANNOTATION_BYTES);
+  assert.deepEqual(decodeClusterRecord(grown), record);
+  assert.deepEqual(record.peers, ALL.slice(0, 1601));
+});
+
+test("Weave Net 2's entries stay where it reads them while they fit", () => {
+  const old = ALL.slice(0, 2600).map(({ peer, node }) => ({ peer, node }));
+  const { [PEERS]: list = '' } = fillAnnotations(old);
+  assert.ok(list.length > 224 * 1024, 'the list is longer than new peers may make it');
+  const record = decodeClusterRecord({ [PEERS]: list });
+  const grown = encodeClusterRecord({}, addPeerToClusterRecord(record, ALL[2600] as ClusterPeer));
+  assert.deepEqual(namesOf(decodeClusterRecord(withoutData(grown)).peers), namesOf(old));
 });
 
 test('a peer that has registered again after a rollback is listed once', () => {
