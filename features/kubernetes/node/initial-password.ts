@@ -30,48 +30,77 @@ import type { NodeContext } from './context.ts';
 
 const RETRY_MS = 2_000;
 
+/** What the router starts with. */
+type InitialPassword =
+  | {
+      readonly kind: 'password';
+      readonly password: string;
+      readonly source: 'local' | 'stored' | 'generated';
+    }
+  | { readonly kind: 'unencrypted' }
+  /** The router is a member already, and needs no password to start. */
+  | { readonly kind: 'saved-credentials' };
+
+/** What this node's router has done before. */
+type History = 'nothing' | 'ran-unencrypted' | 'was-member';
+
+const UNENCRYPTED = { kind: 'unencrypted' } as const;
+
+/** Tells a missing password from an empty one, which may stand for an unencrypted network. */
+function classify(password: string | null | undefined) {
+  if (password === null || password === undefined) return { kind: 'absent' } as const;
+  if (password === '') return { kind: 'empty' } as const;
+  return { kind: 'password', password, source: 'local' } as const;
+}
+
+function readHistory(dbPrefix: string): History {
+  if (hasStoredMembership(dbPrefix)) return 'was-member';
+  return existsSync(dbPrefix + StateFileName.router) ? 'ran-unencrypted' : 'nothing';
+}
+
 /**
  * Returns the network password from the cache, the environment or the Kubernetes Secret, in that
- * order. Reading the Secret is retried until it succeeds. Returns an empty string if the network is
- * unencrypted, and undefined if the router is to use the credentials in its saved state.
+ * order. Reading the Secret is retried until it succeeds.
  * @param wasReady Whether this pod was ready before its router restarted. If not, the cached
  *   password may be the cause, and is ignored.
  */
 export async function waitForNetworkPassword(
   context: NodeContext,
   wasReady: boolean,
-): Promise<string | undefined> {
+): Promise<InitialPassword> {
   const { api, passwordCache, readinessFile } = context;
-  const { dbPrefix } = context.config;
   const { log } = context.env;
+  const cached = classify(wasReady ? passwordCache.read() : null);
+  if (cached.kind === 'password') return cached;
+  const configured = classify(context.processEnv['WEAVE_PASSWORD']);
+  if (configured.kind === 'password') return configured;
   const secret = context.kubernetes.passwordSecret;
-  const configured = context.processEnv['WEAVE_PASSWORD'];
-  const cached = wasReady ? passwordCache.read() : null;
-  if (cached || configured) return cached || configured;
   if (secret === null) {
-    if (configured === undefined) {
+    if (configured.kind === 'absent') {
       log.warn(
         'this node has no password; its traffic is unencrypted and any host can join the network',
       );
     }
-    return '';
+    return UNENCRYPTED;
   }
-  if (hasStoredMembership(dbPrefix)) {
+  const history = readHistory(context.config.dbPrefix);
+  if (history === 'was-member') {
     log.info("the Secret supplied no password; using this node's saved credentials");
-    return undefined;
+    return { kind: 'saved-credentials' };
   }
-  const hasRunUnencrypted = existsSync(dbPrefix + StateFileName.router);
-  if (cached === '' || (configured === '' && hasRunUnencrypted)) return '';
+  if (cached.kind === 'empty') return UNENCRYPTED;
+  if (configured.kind === 'empty' && history === 'ran-unencrypted') return UNENCRYPTED;
   for (let last = ''; ; await sleep(RETRY_MS)) {
     try {
       // In an encrypted cluster, an empty password means that the Secret has been emptied.
-      if (configured === '' && !decodeClusterRecord(await api.peekRecord()).isEncrypted) return '';
-      const { password, source } = await loadOrGeneratePassword(context, secret, hasRunUnencrypted);
-      if (source === 'none') {
-        log.warn('this cluster has no network password; see docs/migration.md to set one');
-      } else log.info('using the network password from the Secret', { source });
-      await passwordCache.write(password);
-      return password;
+      if (configured.kind === 'empty' && !decodeClusterRecord(await api.peekRecord()).isEncrypted)
+        return UNENCRYPTED;
+      const found = await loadOrGeneratePassword(context, secret, history);
+      if (found.kind === 'password')
+        log.info('using the network password from the Secret', { source: found.source });
+      else log.warn('this cluster has no network password; see docs/migration.md to set one');
+      await passwordCache.write(found.kind === 'password' ? found.password : '');
+      return found;
     } catch (error) {
       const fields = errorFields(error);
       if (fields.error !== last) log.warn('waiting for the network password', fields);
@@ -86,18 +115,16 @@ export const adviseRecreatingSecret = ({ namespace, name }: PasswordSecret): str
   sh`run 'kubectl -n ${namespace} create secret generic ${name} && kubectl -n ${namespace} label secret ${name} name=weave-net', and a node will store the password in it`;
 
 /**
- * Reads the network password from the Secret, generating it if necessary. The password is empty if
- * the cluster runs unencrypted.
- * @param hasRunUnencrypted Whether this node's router has run before, without a password.
+ * Reads the network password from the Secret, generating it if necessary.
  * @throws {WeaveError} `password-secret-missing`, `password-secret-invalid`,
  *   `password-secret-emptied`, or an API server error. The caller should retry.
  */
 export async function loadOrGeneratePassword(
   context: NodeContext,
   secret: PasswordSecret,
-  hasRunUnencrypted: boolean,
+  history: History,
   generate = generateNetworkPassword,
-): Promise<{ readonly password: string; readonly source: 'stored' | 'generated' | 'none' }> {
+): Promise<InitialPassword> {
   const { api, identity } = context;
   const isClusterUnencrypted = async (): Promise<boolean> => {
     const { peers, isEncrypted } = decodeClusterRecord(await api.peekRecord());
@@ -106,24 +133,24 @@ export async function loadOrGeneratePassword(
   for (;;) {
     const stored = await api.readPassword(secret);
     if (stored === null) {
-      if (hasRunUnencrypted && (await isClusterUnencrypted()))
-        return { password: '', source: 'none' };
+      if (history === 'ran-unencrypted' && (await isClusterUnencrypted())) return UNENCRYPTED;
       throw new WeaveError(
         'password-secret-missing',
         `the network password Secret does not exist; ${adviseRecreatingSecret(secret)}`,
       );
     }
-    if (stored.password !== null && stored.password !== '') {
-      checkText(stored.password);
-      return { password: stored.password, source: 'stored' };
+    const entry = classify(stored.password);
+    if (entry.kind === 'password') {
+      checkText(entry.password);
+      return { ...entry, source: 'stored' };
     }
-    if (stored.password === null && stored.keys?.length) {
+    if (entry.kind === 'absent' && stored.keys?.length) {
       throw new WeaveError(
         'password-secret-invalid',
         `the network password Secret has no key "${secret.key}", only ${stored.keys.join(', ')}; correct the key in Helm's passwordSecret.key, or in PASSWORD_SECRET and WEAVE_PASSWORD`,
       );
     }
-    if (await isClusterUnencrypted()) return { password: '', source: 'none' };
+    if (await isClusterUnencrypted()) return UNENCRYPTED;
     const annotations = await identity.createRecord();
     if (!isFoundingOpen(annotations)) {
       throw new WeaveError(
@@ -132,7 +159,8 @@ export async function loadOrGeneratePassword(
       );
     }
     const password = generate(systemRandom);
-    if (await api.writePassword(secret, password)) return { password, source: 'generated' };
+    if (await api.writePassword(secret, password))
+      return { kind: 'password', password, source: 'generated' };
   }
 }
 

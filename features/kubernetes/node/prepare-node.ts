@@ -122,10 +122,14 @@ export async function prepareNode(
       identity.createRecord().then(() => null),
     );
   }
-  const password = await waitForNetworkPassword(context, wasReady);
-  const environmentVariables: Record<string, string | undefined> = { WEAVE_PASSWORD: password };
+  const initial = await waitForNetworkPassword(context, wasReady);
+  const isEncrypted = initial.kind !== 'unencrypted';
+  // Without the variable, the router uses its saved credentials.
+  const environmentVariables: Record<string, string | undefined> = {
+    WEAVE_PASSWORD: initial.kind === 'password' ? initial.password : isEncrypted ? undefined : '',
+  };
   // Protocol version 3 needs a password.
-  if (identityFile.peek()?.refusesLegacy && password !== '' && config.maxProtocolVersion === 3)
+  if (identityFile.peek()?.refusesLegacy && isEncrypted && config.maxProtocolVersion === 3)
     environmentVariables['WEAVE_MIN_PROTOCOL_VERSION'] =
       processEnv['WEAVE_MIN_PROTOCOL_VERSION'] || '3';
   const podRange = new PodRange(context, readStoredRange);

@@ -43,7 +43,8 @@ class FakeSecret {
       identity: { createRecord: async () => this.annotations },
     });
     const secret = { namespace: 'kube-system', name: 'weave-password', key: 'password' };
-    return loadOrGeneratePassword(context, secret, hasRunUnencrypted, () => 'generated');
+    const history = hasRunUnencrypted ? 'ran-unencrypted' : 'nothing';
+    return loadOrGeneratePassword(context, secret, history, () => 'generated');
   }
 
   #store(password: string): void {
@@ -55,22 +56,22 @@ class FakeSecret {
 test('the first node generates the password and later nodes read it from the Secret', async () => {
   const secret = new FakeSecret();
   const first = await secret.load();
-  assert.deepEqual(first, { password: 'generated', source: 'generated' });
+  assert.deepEqual(first, { kind: 'password', password: 'generated', source: 'generated' });
   const second = await secret.load(true);
-  assert.deepEqual(second, { password: 'generated', source: 'stored' });
+  assert.deepEqual(second, { kind: 'password', password: 'generated', source: 'stored' });
 });
 
 test('two nodes that start concurrently agree on one password', async () => {
   const secret = new FakeSecret();
   secret.rival = 'of the other node';
   const found = await secret.load();
-  assert.deepEqual(found, { password: 'of the other node', source: 'stored' });
+  assert.deepEqual(found, { kind: 'password', password: 'of the other node', source: 'stored' });
 });
 
 test('a node does not generate a password for a cluster that already runs unencrypted', async () => {
   const secret = new FakeSecret();
   const found = await secret.load(true);
-  assert.deepEqual(found, { password: '', source: 'none' });
+  assert.deepEqual(found, { kind: 'unencrypted' });
   assert.equal(secret.password, null);
 });
 
@@ -103,7 +104,8 @@ test('a node does not generate a new password for an emptied Secret until the cl
   await assert.rejects(secret.load(), { code: 'password-secret-emptied', message });
   assert.equal(secret.password, null, 'a new password would isolate this node');
   secret.annotations['weave-net/start-over'] = 'first';
-  assert.equal((await secret.load()).source, 'generated');
+  assert.equal((await secret.load()).kind, 'password');
+  assert.equal(secret.password, 'generated');
 });
 
 test('only a node of an unencrypted cluster restarts unencrypted without the Secret', async () => {
@@ -112,7 +114,7 @@ test('only a node of an unencrypted cluster restarts unencrypted without the Sec
       isClusterUnencrypted,
       hasRunUnencrypted,
     );
-  assert.deepEqual(await load(true, true), { password: '', source: 'none' });
+  assert.deepEqual(await load(true, true), { kind: 'unencrypted' });
   await assert.rejects(load(true, false), { code: 'password-secret-missing' });
   await assert.rejects(load(false, true), { code: 'password-secret-missing' });
 });
