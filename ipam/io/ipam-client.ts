@@ -224,7 +224,7 @@ export class IpamClient {
   }
 
   get hasUnmanagedAddresses(): boolean {
-    dependOn(this.#runner, 'conflicts');
+    dependOn(this.#runner, 'input');
     return this.#allocator.unmanagedAddresses().length > 0;
   }
 
@@ -409,6 +409,7 @@ export class IpamClient {
   }
 
   get rangeState(): RangeState {
+    dependOn(this.#runner, 'input');
     return this.#allocator.rangeState;
   }
 
@@ -429,7 +430,7 @@ export class IpamClient {
 
   /** A fact that any input to the allocator may change. */
   localConflicts(): LocalConflictStatus {
-    dependOn(this.#runner, 'conflicts');
+    dependOn(this.#runner, 'input');
     return this.#allocator.localConflicts();
   }
 

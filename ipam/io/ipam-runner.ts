@@ -256,7 +256,7 @@ export class IpamRunner {
     } finally {
       this.#drainActions();
       this.#setTimer();
-      announce(this, 'conflicts');
+      announce(this, 'input');
     }
   }
 

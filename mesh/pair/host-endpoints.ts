@@ -151,6 +151,7 @@ export class HostEndpoints {
   }
 
   isPrivatelyLinked(peer: PeerName): boolean {
+    dependOn(this, 'links');
     this.#privatelyLinkedPeers ??= findPrivatelyLinkedPeers(
       this.#options.name,
       this.#deps.peers,
@@ -160,6 +161,7 @@ export class HostEndpoints {
   }
 
   handleLinksChanged(): void {
+    announce(this, 'links');
     this.#privatelyLinkedPeers = null;
   }
 

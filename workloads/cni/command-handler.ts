@@ -19,6 +19,7 @@ import {
   isThirdPartyIpam,
 } from '../../lib/api/cni-endpoint.ts';
 import { errorText } from '../../lib/core/errors.ts';
+import { announce } from '../../lib/core/facts.ts';
 import {
   type Cidr,
   cidrContains,
@@ -478,6 +479,7 @@ export class CniCommandHandler {
     await this.#network.remove(ident);
     await this.#context.ipam?.client.release(ident);
     this.counters.collected += 1;
+    announce(this, 'collected');
   }
 
   #status(): null {

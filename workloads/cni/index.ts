@@ -22,7 +22,7 @@ import {
   removeSpooledRequest,
 } from '../../lib/api/io/cni-spool.ts';
 import { errorFields } from '../../lib/core/errors.ts';
-import { OwnedFact } from '../../lib/core/facts.ts';
+import { dependOn, OwnedFact } from '../../lib/core/facts.ts';
 import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
@@ -152,7 +152,9 @@ export class CniService {
     });
   }
 
+  /** The counter `collected` is a fact. */
   counters(): Readonly<Record<string, number>> {
+    dependOn(this.#commands, 'collected');
     return this.#commands.counters;
   }
 

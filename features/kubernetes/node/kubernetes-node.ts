@@ -154,9 +154,18 @@ export class KubernetesNode {
       handleRecord: (stored) => founding.handleRecord(stored),
     };
     membership.join(formatPeerName(localPeer), router, isMember);
-    scheduler.every(FOUNDING_INTERVAL_MS, 'network founding', () => founding.poll());
+    scheduler.everyWhile(
+      () => founding.hasQuestion,
+      FOUNDING_INTERVAL_MS,
+      'network founding',
+      () => founding.poll(),
+    );
     scope.add('cluster membership', () => membership.leave());
-    scheduler.every(MEMBERS_INTERVAL_MS, 'check own Node', () => membership.checkOwnNode());
+    scheduler.follow("this machine's Node", () => {
+      // The check reads the host's addresses itself, because it also runs before the router.
+      context.hostDeps.monitor.changeCount('paths');
+      membership.checkOwnNode();
+    });
     health.watch(() => membership.findReplacementProblem());
     if (isMember === null) return;
     health.watch(() => this.#permittedPasswordSync?.problem ?? null);

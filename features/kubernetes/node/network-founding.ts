@@ -6,6 +6,7 @@
 
 import type { IpamClient } from '../../../ipam/io/ipam-client.ts';
 import { errorText } from '../../../lib/core/errors.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
 import { joinLabels } from '../../../lib/core/untrusted-text.ts';
 import type { StoredClusterRecord } from './address-range-reclaimer.ts';
 import {
@@ -49,7 +50,7 @@ export class NetworkFounding {
   /** Whether the API server picks the founder, which it does unless the user has chosen peers. */
   readonly #isAutomatic: boolean;
   /** Whether the ConfigMap is to be read even if the allocator has no question. */
-  #isDue = false;
+  readonly #isDue = new OwnedFact(false);
   /** The time since which node setup has been waiting for a ring. Infinity before that step. */
   #joiningSinceMs = Infinity;
   /** The last time at which a Ready node was unreachable while this node wanted to start over. */
@@ -86,7 +87,7 @@ export class NetworkFounding {
 
   /** Notices a takeover of this node's ranges, before it registers again and erases the evidence. */
   async handleRecord(stored: StoredClusterRecord | null): Promise<void> {
-    this.#isDue = true;
+    this.#isDue.value = true;
     // The caller reports a corrupt record, and the allocator a disk that fails.
     await this.#doubtIfTakenOver(stored).catch(() => {});
   }
@@ -102,14 +103,19 @@ export class NetworkFounding {
     if (reason !== null) throw new Error(reason);
   }
 
+  /** A fact: whether `poll` has a reason to read the ConfigMap. */
+  get hasQuestion(): boolean {
+    const state = this.#router.allocator?.rangeState;
+    if (state === undefined) return false;
+    return this.#isDue.value || state.isUnverified || state.pauseReason === 'starting';
+  }
+
   /** Reads the ConfigMap if a question is open, and acts on it. Calls must not overlap. */
   async poll(): Promise<void> {
     const { allocator } = this.#router;
-    if (allocator === null) return;
-    const { isUnverified, pauseReason } = allocator.rangeState;
-    if (!this.#isDue && !isUnverified && pauseReason !== 'starting') return;
+    if (allocator === null || !this.hasQuestion) return;
     try {
-      this.#isDue = !(await this.#reconcile(allocator));
+      this.#isDue.value = !(await this.#reconcile(allocator));
     } catch (error) {
       this.#waitReason = errorText(error);
     }

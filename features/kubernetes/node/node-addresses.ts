@@ -6,6 +6,7 @@
 import { open } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errorCode } from '../../../lib/core/errors.ts';
+import { derive } from '../../../lib/core/facts.ts';
 import { type Cidr, cidrContains, isPrivateAddress, parseIpOrNull } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
@@ -18,7 +19,6 @@ import { groupByAddress } from './node-routes.ts';
 
 const HOSTS_FILE = '/etc/kubernetes/weave-hosts';
 const UPDATE_INTERVAL_MS = 2_000;
-const CHECK_INTERVAL_MS = 10_000;
 /** Maximum number of addresses in a warning, and of nodes for each address. */
 const MAX_NAMED = 5;
 
@@ -66,15 +66,15 @@ export async function updateHostsFile(path: string, local: string, nodes: NodeAd
 /** Reports the nodes' addresses that may also mean another machine. */
 export function watchNodeAddresses({ membership, mesh, hostDeps, env }: RunContext): void {
   const { ip, netns } = hostDeps;
-  const check = watchCheck(env.health, "check the nodes' addresses", async () => {
+  const problem = derive(() => {
     const nodeNames = membership.listNodeNames();
-    const remoteNodes = [...mesh.nextHops.keys()]
-      .filter((peer) => isAtAnotherSite(mesh.endpoints, peer))
+    const remoteNodes = [...mesh.topology.peers.keys()]
+      .filter((peer) => mesh.canReach(peer) && isAtAnotherSite(mesh.endpoints, peer))
       .flatMap((peer) => nodeNames.get(formatPeerName(peer)) ?? []);
-    const subnets = ip.links(netns.host).flatMap(({ addresses }) => addresses);
+    const subnets = ip.links(netns.host, 'paths').flatMap(({ addresses }) => addresses);
     return findAmbiguousAddresses(membership.nodes.states ?? new Map(), remoteNodes, subnets);
   });
-  env.scheduler.every(CHECK_INTERVAL_MS, 'check node addresses', check);
+  env.health.watch(() => problem.value);
 }
 
 /** Returns whether a peer has another public address, and no private network leads to it. */

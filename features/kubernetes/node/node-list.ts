@@ -4,7 +4,9 @@
  * its public addresses. One connection is enough, because the mesh then finds the other nodes.
  * Source: spec/weave-net-2/kubernetes.md 6.
  */
+import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
+import { announce, dependOn } from '../../../lib/core/facts.ts';
 import {
   cidrContains,
   FAMILIES,
@@ -153,8 +155,9 @@ export class NodeList implements ReflectorSink {
     return new Map([...this.#nodes].map(([name, { state }]) => [name, state.uid]));
   }
 
-  /** The state of each node by name, or null if the nodes have not been listed yet. */
+  /** The state of each node by name, or null if the nodes have not been listed yet. A fact. */
   get states(): ReadonlyMap<string, NodeState> | null {
+    dependOn(this);
     if (!this.#isComplete) return null;
     return new Map([...this.#nodes].map(([name, { state }]) => [name, state]));
   }
@@ -233,6 +236,7 @@ export class NodeList implements ReflectorSink {
     const before = JSON.stringify([...this.#nodes].sort());
     this.#nodes = new Map();
     for (const object of objects) this.#upsert(object);
+    announce(this);
     const isFirst = !this.#isComplete;
     this.#isComplete = true;
     if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#onChange();
@@ -245,7 +249,9 @@ export class NodeList implements ReflectorSink {
 
   remove(object: unknown): void {
     const parsed = nodeSchema.safeParse(object);
-    if (parsed.success && this.#nodes.delete(parsed.data.metadata.name)) this.#onChange();
+    if (!parsed.success || !this.#nodes.delete(parsed.data.metadata.name)) return;
+    announce(this);
+    this.#onChange();
   }
 
   /**
@@ -277,6 +283,7 @@ export class NodeList implements ReflectorSink {
     // These distributions give every node a provider ID, wherever it runs.
     const provider = ['k3s', 'rke2'].includes(scheme) ? '' : scheme;
     this.#nodes.set(metadata.name, { addresses, hasRouter, isControlPlane, provider, state });
+    if (!isDeepStrictEqual(known?.state, state)) announce(this);
     return (
       known?.addresses.join() !== addresses.join() ||
       known.hasRouter !== hasRouter ||

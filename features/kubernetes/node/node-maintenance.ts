@@ -197,7 +197,7 @@ export async function findNotReadyReason(
   return ok ? null : text;
 }
 
-export const listExposedCidrs = async ({ attachments }: RunContext): Promise<string[]> =>
+const listExposedCidrs = async ({ attachments }: RunContext): Promise<string[]> =>
   (await attachments.exposures()).map(({ cidr }) => cidr);
 
 /**

@@ -1,21 +1,17 @@
 /**
  * Decides which addresses this node's pods reach through the overlay. Each router announces its
- * node's addresses in the Node's NetworkUnavailable condition. Weave Net 2 and 3.0.0-rc.4 overwrite
- * that condition when they start, so the other nodes return to the underlay after a rollback, but
+ * node's addresses in the Node's NetworkUnavailable condition. Weave Net 2 overwrites that
+ * condition when it starts, so the other nodes return to the underlay after a rollback, but
  * not because a router is down. host/firewall/node-traffic-rules.ts shows the packets' path.
  */
 
-import { isDeepStrictEqual } from 'node:util';
 import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
 import { type Ip, ipFamily, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
 import { isValidRemote } from '../../../mesh/topology/link-address.ts';
-import { type RunContext, watchCheck } from './context.ts';
+import type { RunContext } from './context.ts';
 import type { NodeState } from './node-list.ts';
-
-/** The interval is short, because a new node's pods get no replies from a node that lags. */
-const UPDATE_INTERVAL_MS = 1_000;
 
 export type RoutedNode = Pick<
   NodeState,
@@ -76,27 +72,18 @@ export function listAddressesToAnnounce({ membership, hostDeps }: RunContext): I
   );
 }
 
-/**
- * Installs the routes, and then follows the nodes. Until those have been listed, the previous
- * run's routes stay.
- * @throws {SysError} If the routes cannot be installed. Nothing is scheduled then.
- */
-export async function startNodeRouting(context: RunContext): Promise<void> {
-  const { membership, kubernetes, host, hostDeps, env, signal } = context;
-  let installed: NodeRoutingPlan | null = null;
-  const update = async (): Promise<null> => {
+/** Keeps the routes in line with the nodes. The previous run's stay until those have been listed. */
+export function followNodeRoutes({
+  membership,
+  kubernetes,
+  host,
+  hostDeps,
+  env,
+}: RunContext): void {
+  const follower = env.scheduler.follow("the routes for pods' traffic to the other nodes", () => {
     const nodes = membership.nodes.states;
-    if (nodes === null) return null;
-    const plan = planNodeRoutes(nodes, kubernetes.nodeName, hostDeps.ipv6Mapping);
-    if (isDeepStrictEqual(plan, installed)) return null;
-    installed = null;
-    host.facts.nodeRoutes.value = plan;
-    await host.settleFirewall();
-    installed = plan;
-    return null;
-  };
-  await update();
-  signal.throwIfAborted();
-  const check = watchCheck(env.health, "route pods' traffic to the other nodes", update);
-  env.scheduler.every(UPDATE_INTERVAL_MS, 'node routes', check);
+    host.facts.nodeRoutes.value =
+      nodes && planNodeRoutes(nodes, kubernetes.nodeName, hostDeps.ipv6Mapping);
+  });
+  follower.catchUp();
 }

@@ -13,6 +13,7 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { errorText } from '../../../lib/core/errors.ts';
+import { createFactMap, OwnedFact } from '../../../lib/core/facts.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
 import { podsPath } from '../client/object-fields.ts';
 import { ResourceWatcher, type WatchedResource } from '../client/resource-watcher.ts';
@@ -70,11 +71,13 @@ export class RolloutCoordinator {
   readonly #api: RolloutApi;
   readonly #env: NodeContext['env'];
   /** The names of the unscheduled Weave Net pods that were created for this node. */
-  readonly #pendingPods = new Set<string>();
+  readonly #pendingPods = createFactMap<string, true>();
   /** When `#finishUpdate` must run next. Infinity once this pod is the only one on its node. */
-  #finishAtMs = Number.NEGATIVE_INFINITY;
+  readonly #finishAtMs = new OwnedFact(Number.NEGATIVE_INFINITY);
   /** Why the last step made no progress and when to repeat it, or null if it was not blocked. */
-  #block: { readonly problem: Problem; readonly retryAtMs: number } | null = null;
+  readonly #block = new OwnedFact<{ readonly problem: Problem; readonly retryAtMs: number } | null>(
+    null,
+  );
 
   constructor(options: RolloutOptions, api: RolloutApi, env: NodeContext['env']) {
     this.#options = options;
@@ -82,7 +85,7 @@ export class RolloutCoordinator {
     this.#env = env;
     const set = (object: unknown): void => {
       const { name, nodeName } = parseRolloutPod(object);
-      if (nodeName === options.nodeName) this.#pendingPods.add(name);
+      if (nodeName === options.nodeName) this.#pendingPods.set(name, true);
     };
     this.watchedResource = {
       path: podsPath(options.namespace),
@@ -111,7 +114,9 @@ export class RolloutCoordinator {
     const poll = watchCheck(env.health, 'update this node', async () =>
       membership.ownNode() === undefined ? null : await this.poll(),
     );
-    env.scheduler.every(ROLLOUT_INTERVAL_MS, 'rolling update', poll);
+    const isUpdating = (): boolean =>
+      this.#pendingPods.size > 0 || this.#block.value !== null || this.#finishAtMs.value < Infinity;
+    env.scheduler.everyWhile(isUpdating, ROLLOUT_INTERVAL_MS, 'rolling update', poll);
   }
 
   /**
@@ -120,11 +125,11 @@ export class RolloutCoordinator {
    */
   async poll(): Promise<Problem | null> {
     const { clock } = this.#env;
-    if (this.#block === null || clock.nowMs() >= this.#block.retryAtMs) {
+    if (this.#block.value === null || clock.nowMs() >= this.#block.value.retryAtMs) {
       const problem = await this.#step().catch((error: unknown) => describeBlock(errorText(error)));
-      this.#block = problem && { problem, retryAtMs: clock.nowMs() + BLOCKED_RETRY_MS };
+      this.#block.value = problem && { problem, retryAtMs: clock.nowMs() + BLOCKED_RETRY_MS };
     }
-    return this.#pendingPods.size === 0 ? null : (this.#block?.problem ?? null);
+    return this.#pendingPods.size === 0 ? null : (this.#block.value?.problem ?? null);
   }
 
   /**
@@ -154,7 +159,7 @@ export class RolloutCoordinator {
     const { nodeName, podName } = this.#options;
     const successor = this.#pendingPods.size === 0 ? undefined : await this.#findSuccessor();
     if (successor === undefined) {
-      if (this.#env.clock.nowMs() >= this.#finishAtMs) await this.#finishUpdate();
+      if (this.#env.clock.nowMs() >= this.#finishAtMs.value) await this.#finishUpdate();
       return null;
     }
     const { routers, shortages, shortagesAlone } = await this.#checkCapacity(successor);
@@ -225,7 +230,7 @@ export class RolloutCoordinator {
    * label must be removed from both pods, because pod anti-affinity is symmetric.
    */
   async #admit(successor: RolloutPod, routers: readonly RolloutPod[]): Promise<void> {
-    this.#finishAtMs = Number.NEGATIVE_INFINITY;
+    this.#finishAtMs.value = Number.NEGATIVE_INFINITY;
     // Update the new pod first, because only a change to a running pod makes the scheduler retry.
     for (const { name, isExclusive } of [successor, ...routers]) {
       if (isExclusive) await this.#api.setAntiAffinityLabel(name, false);
@@ -254,7 +259,7 @@ export class RolloutCoordinator {
       if (!isExclusive || (isStalled && name === podName))
         await this.#api.setAntiAffinityLabel(name, true);
     }
-    this.#finishAtMs = running.length > 1 ? clock.nowMs() + REMINDER_MS : Infinity;
+    this.#finishAtMs.value = running.length > 1 ? clock.nowMs() + REMINDER_MS : Infinity;
   }
 
   #isRouter({ hasRouterLabel, namespace }: RolloutPod): boolean {

@@ -11,6 +11,8 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { nextBackoffMs } from '../../../lib/core/backoff.ts';
 import { errorCode, errorText } from '../../../lib/core/errors.ts';
+import { derive, untracked } from '../../../lib/core/facts.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import type { Logger } from '../../../lib/core/log.ts';
 import { formatProblem } from '../../../lib/core/problem.ts';
 import { FIREWALL_BLOCKS } from '../../../lib/core/problems.ts';
@@ -23,16 +25,16 @@ import type { NodeFileManager } from './node-file-manager.ts';
 import {
   exposeBridge,
   findNotReadyReason,
-  listExposedCidrs,
   NodeMaintenance,
   recreateDetachedPods,
 } from './node-maintenance.ts';
-import { listAddressesToAnnounce, startNodeRouting } from './node-routes.ts';
+import { followNodeRoutes, listAddressesToAnnounce } from './node-routes.ts';
 import type { PodRange } from './pod-range.ts';
 
 const READY_INTERVAL_MS = 5_000;
 const MAINTENANCE_INTERVAL_MS = 30_000;
-const RENUMBERING_POLL_MS = 2_000;
+/** Renumbering has several steps, and the checks must not run between them. */
+const RENUMBERING_DELAY_MS = 1_000;
 /** A setup that takes longer than this is reported as a problem. */
 const STUCK_AFTER_MS = 10_000;
 /** Backoff for a failed setup step. It is short, because new pods are waiting. */
@@ -134,8 +136,8 @@ export class NodeSetup {
   /** Sets up the node with Weave Net as the cluster's primary network. */
   async #setUpPrimary(podRange: PodRange): Promise<void> {
     const context = this.#context;
-    const { config, cni, signal } = context;
-    const { health, scheduler } = context.env;
+    const { config, cni, host, signal } = context;
+    const { clock, health, scheduler } = context.env;
     health.watch(() => findForwardingProblem(context));
     const findIsolation = monitorIsolation(context);
     this.#wait = 'waiting for the container runtime to name its CNI directories';
@@ -156,9 +158,8 @@ export class NodeSetup {
     };
     // An outdated address misdirects traffic, so repeat the checks as soon as the bridge's
     // addresses have changed or the router has removed a pod's interface.
-    const describeAddresses = async () =>
-      `${await listExposedCidrs(context)} ${cni.counters()['collected']}`;
-    let checked = await describeAddresses();
+    const addresses = derive(() => [host.exposures(), cni.counters()['collected']]);
+    let seen = addresses.value;
     const runs: (() => Promise<void>)[] = [];
     for (const [name, check] of Object.entries(checks)) {
       signal.throwIfAborted();
@@ -170,10 +171,13 @@ export class NodeSetup {
       runs.push(run);
     }
     signal.throwIfAborted();
-    scheduler.every(RENUMBERING_POLL_MS, 'follow renumbering', async () => {
-      const previous = checked;
-      checked = await describeAddresses();
-      if (checked !== previous) await Promise.all(runs.map((run) => run()));
+    let dueMs = Infinity;
+    scheduler.follow('the node after renumbering', async () => {
+      if (addresses.value !== seen) dueMs = Math.min(dueMs, clock.nowMs() + RENUMBERING_DELAY_MS);
+      seen = addresses.value;
+      if (!hasPassed(clock, dueMs)) return;
+      dueMs = Infinity;
+      await untracked(() => Promise.all(runs.map((run) => run())));
     });
   }
 }
@@ -211,7 +215,11 @@ export async function setUpNode(
   );
   log.info('assigned an address to the bridge', { addresses: exposed.join(' ') });
   const [bridgeAddress = ''] = exposed[0]?.split('/') ?? [];
-  await retryStep('install the routes to the other nodes', waiter, () => startNodeRouting(context));
+  context.signal.throwIfAborted();
+  followNodeRoutes(context);
+  await retryStep('install the routes to the other nodes', waiter, () =>
+    context.host.settleFirewall(),
+  );
   // Pods that nothing reaches would become endpoints of Services. A node that has already been set
   // up keeps starting pods, so that a network fault does not become an outage.
   if (hasBooted)

@@ -97,10 +97,20 @@ export class Scheduler {
     run: () => unknown,
   ): () => void {
     let stopTask: (() => void) | null = null;
+    // A call may outlast its task, and the next task must not overlap it.
+    let isRunning = false;
+    const runAlone = (): unknown => {
+      const result = isRunning ? undefined : run();
+      if (!(result instanceof Promise)) return result;
+      isRunning = true;
+      return result.finally(() => {
+        isRunning = false;
+      });
+    };
     const update = (isOn: boolean): void => {
       if (isOn === (stopTask !== null)) return;
       stopTask?.();
-      stopTask = isOn ? this.every(intervalMs, name, run) : null;
+      stopTask = isOn ? this.every(intervalMs, name, runAlone) : null;
     };
     const follower = this.follow(name, () => update(isNeeded()));
     return () => {

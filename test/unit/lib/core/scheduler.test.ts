@@ -1,7 +1,8 @@
-/** Tests the checks that run only after the host has changed. */
+/** Tests the periodic checks that do not always run. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { testEnv } from '../../../support/env.ts';
 
 test('a host check runs after changes, while it fails or is needed, and once a minute', async (t) => {
@@ -30,4 +31,24 @@ test('a host check runs after changes, while it fails or is needed, and once a m
   assert.equal(await countRuns(10, { isNeeded: true, fails: true }), 2);
   assert.equal(await countRuns(20, { isNeeded: false }), 4);
   assert.equal(await countRuns(20, { fails: false }), 1);
+});
+
+test('a task that is needed again waits for its call from before the pause', async (t) => {
+  t.mock.timers.enable({ apis: ['setInterval'] });
+  const { scheduler } = testEnv();
+  t.after(() => scheduler.stop());
+  const isNeeded = new OwnedFact(true);
+  const call = Promise.withResolvers<void>();
+  const run = t.mock.fn(() => call.promise);
+  scheduler.everyWhile(() => isNeeded.value, 500, 'probe', run);
+  const countCalls = async (value: boolean): Promise<number> => {
+    isNeeded.value = value;
+    scheduler.catchUp();
+    await nextTurn();
+    t.mock.timers.tick(500);
+    return run.mock.callCount();
+  };
+  for (const value of [true, false, true]) assert.equal(await countCalls(value), 1);
+  call.resolve();
+  assert.deepEqual([await countCalls(true), await countCalls(false)], [2, 2]);
 });
