@@ -1,20 +1,26 @@
 /**
- * Maintains the host's own firewall: the tables `inet weave`, `bridge weave` and `arp weave`, and
- * the rules in other programs' chains. The methods are not reentrant, so `HostNetwork`
- * calls them through its queue.
+ * Plans the host's own firewall. Each step starts from what the kernel has accepted in the one
+ * before, so nothing is opened before its filter exists:
+ *
+ *   facts ─▶ inet weave ─▶ IPv4 forwarding, bridge weave, the rules in other programs' chains
+ *
  * Source: spec/weave-net-2/host-network.md 6, 7.
  */
 
 import { isDeepStrictEqual } from 'node:util';
-import { NFT_TABLE } from '../lib/api/host-resource-names.ts';
 import { formatUniqueSubnets } from '../lib/core/cidr-validation.ts';
 import { errorCode, errorText, isResourceExhaustion } from '../lib/core/errors.ts';
+import { derive, type Fact, OwnedFact, untracked } from '../lib/core/facts.ts';
+import { hasPassed } from '../lib/core/io/deadlines.ts';
+import type { Pace } from '../lib/core/io/follower.ts';
 import { cidrContains, isIpv6, parseCidr } from '../lib/core/ip.ts';
+import { formatPeerName } from '../lib/core/peer-name.ts';
 import type { Problem } from '../lib/core/problem.ts';
 import { LISTENER_FAILED } from '../lib/core/problems.ts';
+import type { Scope } from '../lib/core/scope.ts';
 import { RULES_NOT_ENFORCED } from '../lib/health/problems.ts';
 import { Conntrack } from '../lib/sys/netlink/conntrack.ts';
-import type { Bridge } from './bridge/bridge.ts';
+import type { HostFacts } from './facts.ts';
 import { buildBridgeTable } from './firewall/bridge-rules.ts';
 import { listRedirectedAddresses } from './firewall/dns-redirect-rules.ts';
 import { buildHostGuardRules } from './firewall/host-guard-rules.ts';
@@ -25,26 +31,29 @@ import {
   listLanBridges,
   listUnattachedPorts,
 } from './firewall/link-roles.ts';
-import type { ManagedNftTables, NftTableManager } from './firewall/nft-table-manager.ts';
-import { NFT_TABLE_RENDERER, type NftTableSpec } from './firewall/nft-table-spec.ts';
+import type { RoutedNodes } from './firewall/node-traffic-rules.ts';
 import { buildArpTable } from './firewall/port-input-rules.ts';
 import {
   type DnsRedirect,
   DOCKER_BRIDGES,
-  type EnabledForwarding,
   type ExposedHostAddress,
   type HostRulesetInput,
-  NO_ROUTED_LAN_SUBNETS,
-  type RoutedLanSubnets,
 } from './firewall/ruleset-input.ts';
 import { ThirdPartyChainManager } from './firewall/third-party-chain-manager.ts';
+import {
+  type AcceptRuleConfig,
+  listDnsClientInterfaces,
+} from './firewall/third-party-chain-rules.ts';
+import { type ForwardingPlan, Ipv4Forwarding } from './forwarding/ipv4-forwarding.ts';
 import type { HostNetworkContext } from './linux/host-deps.ts';
 import { VXLAN_DEVICE_NAME } from './linux/interface-names.ts';
 import type { LinkState } from './linux/link-state.ts';
+import { type KernelPlan, lastAppliedPlan } from './reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from './reconciler/reconciled-plan.ts';
+import { type Reconciler, UNTIL_STOPPED } from './reconciler/reconciler.ts';
 import type { ExposedAddressManager } from './routes/exposed-address-manager.ts';
-import type { HostRouteManager } from './routes/host-route-manager.ts';
-import type { NodeRouteManager } from './routes/node-route-manager.ts';
 
+const [INET_TABLE, BRIDGE_TABLE, ARP_TABLE] = TABLES.host;
 /**
  * The global unicast IPv6 range. Overlay addresses in this range are publicly routable, so their
  * traffic is not masqueraded.
@@ -61,265 +70,244 @@ const isTransient = (error: unknown): boolean =>
   /memory|No buffer space/i.test(errorText(error));
 
 interface FirewallContext extends HostNetworkContext {
-  readonly nftTables: NftTableManager;
-  readonly bridge: Bridge;
-  /** This host's overlay addresses. Call `HostFirewall.apply` when they change. */
+  readonly scope: Pick<Scope, 'isStopping'>;
+  readonly reconciler: Reconciler;
+  readonly repairPace: Pace;
+  readonly facts: HostFacts;
+  /** The host's interfaces, without workloads' ports. */
+  readonly links: Fact<readonly LinkState[]>;
   readonly exposures: ExposedAddressManager;
-  readonly routes: HostRouteManager;
-  readonly nodeRoutes: NodeRouteManager | null;
-  readonly forwarding: { describe(links: readonly LinkState[]): EnabledForwarding };
+  readonly routedNodes: Fact<RoutedNodes> | null;
+  readonly counters: { ruleRepairs: number };
+}
+
+interface InetPlan extends KernelPlan {
+  readonly input: HostRulesetInput;
+  readonly forwarding: ForwardingPlan | null;
+}
+
+interface ThirdPartyPlan extends KernelPlan {
+  readonly wanted: AcceptRuleConfig;
+}
+
+interface RejectedDnsRedirect {
+  readonly redirect: DnsRedirect;
+  readonly reason: string;
+  readonly retryAtMs: number;
 }
 
 export class HostFirewall {
+  readonly thirdPartyChains: ThirdPartyChainManager;
   readonly #context: FirewallContext;
-  readonly #managedTables: ManagedNftTables<readonly NftTableSpec[]>;
+  readonly #forwarding: Ipv4Forwarding;
+  readonly #inetPlan: ReconciledPlan<InetPlan>;
+  /** The bridge table has its own transactions, because it changes with every container. */
+  readonly #bridgePlan: ReconciledPlan<KernelPlan>;
   /** The ARP table has its own transactions, because a kernel may lack the `arp` family. */
-  readonly #arpTable: ManagedNftTables<readonly NftTableSpec[]>;
-  #lans = NO_ROUTED_LAN_SUBNETS;
-  #dnsRedirect: DnsRedirect | null = null;
-  /**
-   * The kernel's error message if it rejected the DNS redirect rules, otherwise null. The redirect
-   * rules are omitted while this is set.
-   */
-  #dnsRedirectError: string | null = null;
-  #dnsRedirectRetryAtMs = 0;
-  /**
-   * The address ranges that are exempt from masquerading, or null if all traffic is masqueraded.
-   */
-  #unmasqueradedRanges: readonly string[] | null = null;
-  readonly #thirdPartyChains: ThirdPartyChainManager;
-  /** The bridge table has its own transactions too, because it changes with every container. */
-  readonly #bridgeTable: ManagedNftTables<readonly NftTableSpec[]>;
-  #hasConntrackLabels = true;
-  /** The input from which the host's tables were last compiled. */
-  #rulesetInput: HostRulesetInput | null = null;
+  readonly #arpPlan: ReconciledPlan<KernelPlan>;
+  readonly #thirdPartyPlan: ReconciledPlan<ThirdPartyPlan>;
+  readonly #hasConntrackLabels = new OwnedFact(true);
+  readonly #hasArpFamily = new OwnedFact(true);
+  readonly #rejectedDnsRedirect = new OwnedFact<RejectedDnsRedirect | null>(null);
+  readonly #isDnsRedirectRemoved = new OwnedFact(false);
+  /** Even an equal plan counts as new, because another program may have undone the last one. */
+  readonly #forwardingPlan = derive(() => {
+    const { links, facts } = this.#context;
+    return this.#forwarding.plan(links.value, facts.forwardingDevices.value);
+  }, Object.is);
+  readonly #input = derive(() => this.#readInput());
+  readonly #inetTable = derive(() => buildHostTable(this.#input.value), Object.is);
+  /** The input of the kernel's `inet weave`, or null if that table is not from this run. */
+  readonly #appliedInput: Fact<HostRulesetInput | null> = derive(
+    () => lastAppliedPlan(this.#inetPlan.state)?.input ?? null,
+    Object.is,
+  );
 
-  /** @param onRepaired Called after another program's change to the tables has been reverted. */
-  constructor(context: FirewallContext, onRepaired: () => void) {
-    const { nftTables } = context;
-    const [inetTable, bridgeTable, arpTable] = TABLES.host;
+  /** Starts to replace the previous run's rules. The overlay addresses must be loaded first. */
+  constructor(context: FirewallContext) {
     this.#context = context;
-    this.#thirdPartyChains = new ThirdPartyChainManager(context);
-    const compile = (): NftTableSpec[] => {
-      const { bridge, links } = context.bridge.requireLink();
-      this.#rulesetInput = this.#inputFor(bridge, links);
-      nftTables.flushGuard.setRules(this, buildHostGuardRules(this.#rulesetInput, links));
-      return [buildHostTable(this.#rulesetInput)];
-    };
-    this.#managedTables = nftTables.manage({
-      tables: [inetTable],
-      debounceMs: 0,
-      rules: {
-        compile,
-        ...NFT_TABLE_RENDERER,
-        adaptToError: (error) => this.#disableDnsRedirect(error) || this.#disableLabels(error),
-      },
-      observer: {
-        onRepaired: ({ sinceMs }) => {
-          onRepaired();
-          const text = 'nftables rules were modified by another program; restored them';
-          context.env.log.warn(text, { table: NFT_TABLE, sinceMs });
-        },
-      },
-    });
-    this.#managedTables.handleSynced();
-    this.#arpTable = nftTables.manage({
-      tables: [arpTable],
-      rules: { compile: () => [this.#compileArpTable()], ...NFT_TABLE_RENDERER },
-    });
-    this.#arpTable.handleSynced();
-    this.#bridgeTable = nftTables.manage({
-      tables: [bridgeTable],
-      debounceMs: 0,
-      rules: { compile: () => this.#compileBridgeTable(), ...NFT_TABLE_RENDERER },
-    });
-    this.#bridgeTable.handleSynced();
-    const what = 'the bridge rules that stop other hosts from routing through this host';
-    context.env.health.watch(() => this.#bridgeTable.findFailure('firewall/transit', what));
+    this.#forwarding = new Ipv4Forwarding(context);
+    this.thirdPartyChains = new ThirdPartyChainManager(context);
+    this.#inetPlan = this.#addInetPlan();
+    this.#bridgePlan = this.#addBridgePlan();
+    this.#arpPlan = this.#addArpPlan();
+    this.#thirdPartyPlan = this.#addThirdPartyPlan();
     context.env.health.watch(() => this.#findDnsRedirectProblem());
     context.env.health.watch(() => this.#findConntrackLabelProblem());
   }
 
-  /** Installs the rules and starts maintaining them. The overlay addresses must be loaded first. */
-  async start(): Promise<void> {
-    this.#managedTables.start();
-    this.#arpTable.start();
-    await this.apply();
-    await this.#arpTable.settle().catch((error: unknown) => {
-      this.#context.env.log.warn('failed to filter ARP on bridge ports', {
-        error: errorText(error),
-      });
-    });
-    await this.#context.nftTables.flushGuard.start();
+  /** Whether the kernel has accepted the last plan for `inet weave`. It is a fact. */
+  get isInForce(): boolean {
+    return this.#inetPlan.state.kind === 'applied';
   }
 
-  /**
-   * Reconciles the host's firewall rules. Returns whether any rules in other programs' chains had
-   * to be changed.
-   */
-  async repair(links: readonly LinkState[]): Promise<boolean> {
-    if (this.#context.env.clock.nowMs() >= this.#dnsRedirectRetryAtMs)
-      this.#dnsRedirectError = null;
-    await this.#managedTables.settle();
-    await this.applyTransitRules();
-    return this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
-  }
-
-  /**
-   * Exempts traffic to local workloads from masquerading. Each range has the form
-   * `a.b.c.d-e.f.g.h`.
-   */
-  async setUnmasqueradedRanges(ranges: readonly string[]): Promise<void> {
-    if (this.#isApplied(ranges, this.#unmasqueradedRanges)) return;
-    this.#unmasqueradedRanges = ranges;
-    await this.apply();
-  }
-
-  async setLans(lans: RoutedLanSubnets): Promise<void> {
-    if (this.#isApplied(lans, this.#lans)) return;
-    this.#lans = lans;
-    await this.apply();
-  }
-
-  /** Returns whether the kernel has the rules, which it lacks before `start` or without NAT. */
-  async setDnsRedirect(server: DnsRedirect): Promise<boolean> {
-    const isNew = !isDeepStrictEqual(server, this.#dnsRedirect);
-    if (isNew) this.#dnsRedirectError = null;
-    this.#dnsRedirect = server;
-    this.#thirdPartyChains.dnsPort = server.port;
-    if (isNew || !this.#managedTables.isSettled) await this.apply();
-    return this.#managedTables.isRunning && this.#dnsRedirectError === null;
-  }
-
+  /** Whether the kernel has the DNS redirect that the facts ask for. It is a fact. */
   get redirectsDns(): boolean {
-    return this.#managedTables.isRunning && this.#dnsRedirectError === null;
+    const input = this.#appliedInput.value;
+    return input !== null && isDeepStrictEqual(input.dnsRedirect, this.#wantedDnsRedirect);
+  }
+
+  /**
+   * Resolves once the rules and forwarding match the current facts. A failure of the bridge table
+   * or the ARP table is left to the commit barrier, and is reported as a fault.
+   * @throws {WeaveError} If the kernel rejects `inet weave`.
+   */
+  async settle(): Promise<void> {
+    await this.#inetPlan.commit();
+    await this.#thirdPartyPlan.commit();
+    // The table depends on what that step has found, and on whether the bridge forwards by now.
+    await this.#inetPlan.commit();
+    await Promise.all([this.settleBridgeTable(), this.#arpPlan.commit().catch(() => {})]);
+  }
+
+  settleBridgeTable(): Promise<void> {
+    return this.#bridgePlan.commit().catch(() => {});
   }
 
   /** Leaves port 53 to other DNS servers, including the flows that were being redirected. */
   async removeDnsRedirect(): Promise<void> {
-    const server = this.#dnsRedirect;
+    const server = this.#context.facts.dnsRedirect.value;
     const addresses = listRedirectedAddresses(server);
     if (server === null || addresses.length === 0) return;
-    if (!(await this.setDnsRedirect({ ...server, addresses: [], yielded: [] }))) return;
+    this.#isDnsRedirectRemoved.value = true;
+    await this.#inetPlan.commit();
+    await this.settleBridgeTable();
     Conntrack.deleteFlows(
       ({ port, to, replyPort }) =>
         port === server.clientPort && replyPort() === server.port && addresses.includes(to()),
     );
   }
 
-  /** Returns whether a setting is unchanged, and the kernel has accepted the rules for it. */
-  #isApplied<T>(wanted: T, current: T): boolean {
-    return this.#managedTables.isSettled && JSON.stringify(wanted) === JSON.stringify(current);
+  #addInetPlan(): ReconciledPlan<InetPlan> {
+    const { reconciler, scope, links, counters } = this.#context;
+    return reconciler.add<InetPlan>(UNTIL_STOPPED, {
+      name: 'firewall/host',
+      what: "the host's firewall rules",
+      tables: [INET_TABLE],
+      plan: () => ({
+        input: this.#input.value,
+        tables: [this.#inetTable.value],
+        afterFlush: buildHostGuardRules(this.#input.value, links.value),
+        forwarding: scope.isStopping ? null : this.#forwardingPlan.value,
+      }),
+      adaptToError: (error) => this.#disableDnsRedirect(error) || this.#disableLabels(error),
+      onApplied: ({ forwarding }, _previous, { isRepair }) => {
+        if (isRepair) {
+          counters.ruleRepairs += 1;
+          // A reloaded firewall has lost the accept rules too.
+          this.#thirdPartyPlan.settle().catch(() => {});
+        }
+        return forwarding && this.#forwarding.enable(forwarding);
+      },
+    });
   }
 
-  /** Resolves once the kernel's rules match the current settings and overlay addresses. */
-  async apply(): Promise<void> {
-    // Do nothing until `start` has been called. Until then, the rules of the previous router
-    // process stay in place.
-    if (!this.#managedTables.isRunning) return;
-    this.#arpTable.handleChange();
-    await this.#managedTables.settle();
-    const knewNat = this.#thirdPartyChains.hasNat;
-    const { links } = this.#context.bridge.requireLink();
-    await this.#thirdPartyChains.apply(this.#networks(), links, this.#lans);
-    // The router's own rules depend on whether other programs use NAT. If that has just changed,
-    // apply the router's rules again.
-    if (this.#thirdPartyChains.hasNat !== knewNat) await this.#managedTables.settle();
-    await this.applyTransitRules();
+  #addBridgePlan(): ReconciledPlan<KernelPlan> {
+    const { reconciler, config, ip, netns } = this.#context;
+    const unattached = derive(() => listUnattachedPorts(ip.links(netns.host), config.bridge));
+    return reconciler.add<KernelPlan>(UNTIL_STOPPED, {
+      name: 'firewall/transit',
+      what: 'the bridge rules that stop other hosts from routing through this host',
+      tables: [BRIDGE_TABLE],
+      isOptional: true,
+      plan: () => {
+        const input = this.#appliedInput.value;
+        return input && { tables: [buildBridgeTable(input, unattached.value)] };
+      },
+    });
   }
 
-  #findDnsRedirectProblem(): Problem | null {
-    if (this.#dnsRedirectError === null) return null;
-    return LISTENER_FAILED.create(
-      'names/redirect',
-      `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
-      'set dns-listen-address to an address with port 53',
-    );
+  #addArpPlan(): ReconciledPlan<KernelPlan> {
+    const { reconciler, config, exposures, env } = this.#context;
+    return reconciler.add<KernelPlan>(UNTIL_STOPPED, {
+      name: 'firewall/arp',
+      what: 'the rules that filter ARP on bridge ports',
+      tables: [ARP_TABLE],
+      isOptional: true,
+      plan: () => {
+        const closed = exposures
+          .list()
+          .flatMap(({ cidr, open }) => (open ? [] : parseCidr(cidr).address))
+          .filter((address) => !isIpv6(address));
+        return this.#hasArpFamily.value ? { tables: [buildArpTable(config.bridge, closed)] } : null;
+      },
+      adaptToError: (cause) => {
+        const error = errorText(cause);
+        const isMissing = !isTransient(cause) && /not supported|No such file/i.test(error);
+        if (!isMissing || lastAppliedPlan(this.#arpPlan.state) !== null) return false;
+        env.log.warn('failed to filter ARP on bridge ports', { error });
+        this.#hasArpFamily.value = false;
+        return true;
+      },
+    });
   }
 
-  /**
-   * Handles the kernel's rejection of the nftables rules by removing the DNS redirect from them.
-   * The redirect needs NAT, which some kernels lack. Returns true if the redirect was removed, in
-   * which case the caller should retry.
-   */
-  #disableDnsRedirect(error: unknown): boolean {
-    if (isTransient(error)) return false;
-    const hadRedirect = listRedirectedAddresses(this.#usableDnsRedirect).length > 0;
-    this.#dnsRedirectError = hadRedirect ? errorText(error) : null;
-    this.#dnsRedirectRetryAtMs = this.#context.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
-    return hadRedirect;
+  #addThirdPartyPlan(): ReconciledPlan<ThirdPartyPlan> {
+    const { reconciler, repairPace, config, facts, links, counters } = this.#context;
+    const wanted = derive((): AcceptRuleConfig | null => {
+      const input = this.#appliedInput.value;
+      if (input === null) return null;
+      const { offeredLans, unmasqueraded = [] } = input.lans;
+      return {
+        bridge: input.bridge,
+        bridgeMac: input.bridgeMac,
+        dnsPort: facts.dnsRedirect.value?.port ?? input.dnsPort,
+        networks: formatUniqueSubnets(input.exposures.map(({ cidr }) => cidr)),
+        lans: { offeredLans, unmasqueraded },
+        dnsInterfaces: listDnsClientInterfaces(links.value, config),
+        hasNodeVeth: input.nodes !== null,
+      };
+    });
+    return reconciler.add<ThirdPartyPlan>(UNTIL_STOPPED, {
+      name: 'firewall/other chains',
+      what: "the accept rules in other programs' chains",
+      pace: repairPace,
+      plan: () => {
+        this.thirdPartyChains.dependOnChains();
+        return wanted.value && { wanted: wanted.value };
+      },
+      onApplied: async (plan, previous) => {
+        const hasChanged = await this.thirdPartyChains.apply(plan.wanted);
+        if (hasChanged && plan.wanted === previous?.wanted) counters.ruleRepairs += 1;
+      },
+    });
   }
 
-  /**
-   * Falls back to the conntrack mark if the kernel lacks CONFIG_NF_CONNTRACK_LABELS. If that fails
-   * too, labels may not have been the cause, so the next attempt uses them again.
-   */
-  #disableLabels(error: unknown): boolean {
-    const shouldFallBack = this.#hasConntrackLabels && /not supported/i.test(errorText(error));
-    this.#hasConntrackLabels = !shouldFallBack;
-    return shouldFallBack;
-  }
-
-  #findConntrackLabelProblem(): Problem | null {
-    if (this.#hasConntrackLabels) return null;
-    return RULES_NOT_ENFORCED.create(
-      'firewall/conntrack-labels',
-      "the kernel lacks conntrack labels, so a firewall rule that overwrites the conntrack mark would let forged replies reach this host's LAN",
-      'boot a kernel that has CONFIG_NF_CONNTRACK_LABELS',
-    );
-  }
-
-  /** A failure is retried. It is reported as a fault, and by the commit barrier. */
-  async applyTransitRules(): Promise<void> {
-    // A router that is stopping must not start the tables again.
-    if (this.#managedTables.isRunning) this.#bridgeTable.start();
-    await this.#bridgeTable.settle().catch(() => {});
-  }
-
-  #compileArpTable(): NftTableSpec {
-    const { config, exposures } = this.#context;
-    const closed = exposures
-      .list()
-      .flatMap(({ cidr, open }) => (open ? [] : parseCidr(cidr).address));
-    return buildArpTable(
-      config.bridge,
-      closed.filter((address) => !isIpv6(address)),
-    );
-  }
-
-  #compileBridgeTable(): NftTableSpec[] {
-    const host = this.#rulesetInput;
-    if (host === null) return [];
-    return [buildBridgeTable(host, listUnattachedPorts(this.#context.bridge.links(), host.bridge))];
-  }
-
-  #inputFor(bridgeLink: LinkState, links: readonly LinkState[]): HostRulesetInput {
-    const { config, routes, ip, netns } = this.#context;
+  #readInput(): HostRulesetInput {
+    const { config, scope, facts, ip, netns, localPeer } = this.#context;
+    const dnsRedirect = this.#usableDnsRedirect;
+    // A stopping router loses its peers, and with them their LANs. Its rules must stay as they are.
+    const last = scope.isStopping ? untracked(() => this.#appliedInput.value) : null;
+    if (last !== null) return { ...last, dnsRedirect };
     const { bridge, http, status } = config;
-    const lans = this.#lans;
+    const links = this.#context.links.value;
+    const bridgeLink = links.find(({ name }) => name === bridge);
+    const lans = facts.lans.value;
     const existingBridges = listContainerBridges(links, config).filter((name) => name !== bridge);
     const lanBridgeIndexes = listLanBridges(links, config);
     const exposures = this.#withDerivedIpv6();
-    const dnsRedirect = this.#usableDnsRedirect;
     const usesNat =
-      this.#thirdPartyChains.hasNat ||
+      this.thirdPartyChains.hasNat ||
       // Assume that other software uses NAT if any Docker network exists.
       existingBridges.length > 0 ||
       listRedirectedAddresses(dnsRedirect).length > 0 ||
       lans.offeredLans.length > 0 ||
       lans.isExitNode === true ||
       exposures.some(({ masquerade }) => masquerade);
-    const localBridges = links.filter(
-      ({ name, kind, index, addresses }) =>
-        kind === 'bridge' &&
-        name !== bridge &&
-        addresses.length > 0 &&
-        !lanBridgeIndexes.includes(index),
-    );
+    const localBridges = links
+      .filter(
+        ({ name, kind, index, addresses }) =>
+          kind === 'bridge' &&
+          name !== bridge &&
+          addresses.length > 0 &&
+          !lanBridgeIndexes.includes(index),
+      )
+      .map(({ name, addresses }) => ({ name, addresses }));
     return {
       bridge,
-      bridgeMac: bridgeLink.mac,
-      bridgeAddresses: bridgeLink.addresses,
+      // A deleted bridge is about to be recreated with this address.
+      bridgeMac: bridgeLink?.mac ?? formatPeerName(localPeer),
+      bridgeAddresses: bridgeLink?.addresses ?? [],
       apiPorts: [http, status].flatMap((api) => (api?.kind === 'tcp' ? api.port : [])),
       meshPort: config.port,
       dnsPort: config.dns?.listen.port ?? null,
@@ -334,12 +322,12 @@ export class HostFirewall {
       siteTunnels: exposures.some(({ open }) => open) ? ip.siteTunnels(netns.host) : [],
       otherAddresses: links.flatMap(({ name, addresses }) => (name === bridge ? [] : addresses)),
       lans,
-      enabledForwarding: this.#context.forwarding.describe(links),
-      unmasqueradedRanges: this.#unmasqueradedRanges,
+      enabledForwarding: this.#forwardingPlan.value.filtered,
+      unmasqueradedRanges: facts.unmasqueradedRanges.value,
       hasNetworkPolicies: config.expectNpc,
       isKubernetesNode: config.kubernetes !== null || config.expectNpc,
-      nodes: this.#context.nodeRoutes?.addresses ?? null,
-      neighbours: routes.neighbours,
+      nodes: this.#context.routedNodes?.value ?? null,
+      neighbours: facts.neighbours.value,
       dnsRedirect,
       usesNat,
       // Even without NAT, only conntrack can recognise the replies to containers on other bridges,
@@ -349,9 +337,9 @@ export class HostFirewall {
         this.#context.exposures
           .list()
           .some(({ automatic }) => !automatic || localBridges.length > 0),
-      hasConntrackLabels: this.#hasConntrackLabels,
+      hasConntrackLabels: this.#hasConntrackLabels.value,
       canUntrackVxlan:
-        this.#thirdPartyChains.isInputOpen && links.some(({ name }) => name === VXLAN_DEVICE_NAME),
+        this.thirdPartyChains.isInputOpen && links.some(({ name }) => name === VXLAN_DEVICE_NAME),
     };
   }
 
@@ -370,12 +358,63 @@ export class HostFirewall {
     );
   }
 
-  get #usableDnsRedirect(): DnsRedirect | null {
-    const isUsable = this.#dnsRedirectError === null && this.#dnsRedirect?.addresses.length !== 0;
-    return isUsable ? this.#dnsRedirect : null;
+  get #wantedDnsRedirect(): DnsRedirect | null {
+    const redirect = this.#context.facts.dnsRedirect.value;
+    return this.#isDnsRedirectRemoved.value || redirect?.addresses.length === 0 ? null : redirect;
   }
 
-  #networks(): string[] {
-    return formatUniqueSubnets(this.#withDerivedIpv6().map(({ cidr }) => cidr));
+  get #usableDnsRedirect(): DnsRedirect | null {
+    return this.#dnsRedirectError === null ? this.#wantedDnsRedirect : null;
+  }
+
+  /** Why the rules leave out the wanted DNS redirect for now, or null if they include it. */
+  get #dnsRedirectError(): string | null {
+    const rejected = this.#rejectedDnsRedirect.value;
+    if (rejected === null || rejected.redirect !== this.#wantedDnsRedirect) return null;
+    return hasPassed(this.#context.env.clock, rejected.retryAtMs) ? null : rejected.reason;
+  }
+
+  /**
+   * Takes the DNS redirect out of rejected rules, because it needs NAT, which some kernels lack. If
+   * they fail without it too, it was not the cause, so the next attempt includes it again.
+   */
+  #disableDnsRedirect(error: unknown): boolean {
+    if (isTransient(error)) return false;
+    const redirect = this.#usableDnsRedirect;
+    const hadRedirect = redirect !== null && listRedirectedAddresses(redirect).length > 0;
+    const retryAtMs = this.#context.env.clock.nowMs() + DNS_REDIRECT_RETRY_MS;
+    this.#rejectedDnsRedirect.value = hadRedirect
+      ? { redirect, reason: errorText(error), retryAtMs }
+      : null;
+    return hadRedirect;
+  }
+
+  #findDnsRedirectProblem(): Problem | null {
+    if (this.#dnsRedirectError === null) return null;
+    return LISTENER_FAILED.create(
+      'names/redirect',
+      `workloads cannot resolve DNS names because the kernel rejected the rule that redirects port 53 (${this.#dnsRedirectError})`,
+      'set dns-listen-address to an address with port 53',
+    );
+  }
+
+  /**
+   * Falls back to the conntrack mark if the kernel lacks CONFIG_NF_CONNTRACK_LABELS. If that fails
+   * too, labels may not have been the cause, so the next attempt uses them again.
+   */
+  #disableLabels(error: unknown): boolean {
+    const shouldFallBack =
+      this.#hasConntrackLabels.value && /not supported/i.test(errorText(error));
+    this.#hasConntrackLabels.value = !shouldFallBack;
+    return shouldFallBack;
+  }
+
+  #findConntrackLabelProblem(): Problem | null {
+    if (this.#hasConntrackLabels.value) return null;
+    return RULES_NOT_ENFORCED.create(
+      'firewall/conntrack-labels',
+      "the kernel lacks conntrack labels, so a firewall rule that overwrites the conntrack mark would let forged replies reach this host's LAN",
+      'boot a kernel that has CONFIG_NF_CONNTRACK_LABELS',
+    );
   }
 }

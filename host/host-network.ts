@@ -11,14 +11,17 @@ import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.ts';
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.ts';
 import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.ts';
-import { OwnedFact } from '../lib/core/facts.ts';
+import { derive, OwnedFact, untracked } from '../lib/core/facts.ts';
 import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
+import { hasPassed } from '../lib/core/io/deadlines.ts';
+import type { Pace } from '../lib/core/io/follower.ts';
 import { type Cidr, formatCidr } from '../lib/core/ip.ts';
 import { IPV6_MIN_MTU } from '../lib/core/limits.ts';
 import { type Mac, parseMac } from '../lib/core/mac.ts';
 import { chooseAdvice } from '../lib/core/pod-advice.ts';
 import { type Fix, fixByRunning, type Problem } from '../lib/core/problem.ts';
 import { PROTECTION_FAILED } from '../lib/core/problems.ts';
+import type { Scope } from '../lib/core/scope.ts';
 import { formatSetMtuCommand } from '../lib/health/problem-list.ts';
 import { BootProtector } from './boot/boot-protector.ts';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.ts';
@@ -29,37 +32,43 @@ import { ExternalPortRestorer } from './bridge/external-port-restorer.ts';
 import { MulticastSnooping } from './bridge/multicast-snooping.ts';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.ts';
 import { HostFacts } from './facts.ts';
-import { NftTableManager } from './firewall/nft-table-manager.ts';
-import { PortSecurity } from './firewall/port-security.ts';
-import { probeFirewall } from './firewall/probe-firewall.ts';
-import { listServedNetworks, type RoutedLanSubnets } from './firewall/ruleset-input.ts';
-import { forwardingKey, Ipv4Forwarding } from './forwarding/ipv4-forwarding.ts';
+import { isForwarding } from './forwarding/ipv4-forwarding.ts';
 import { HostFirewall } from './host-firewall.ts';
 import { JobQueue } from './job-queue.ts';
 import type { HostNetworkContext } from './linux/host-deps.ts';
-import { isVmBridgePort, leadsToWorkload } from './linux/interface-names.ts';
+import { isVmBridgePort, isWorkloadBridgePort, leadsToWorkload } from './linux/interface-names.ts';
 import { KernelTableMonitor } from './linux/kernel-table-monitor.ts';
 import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
+import { PortSecurity } from './port-security.ts';
+import { probeFirewall } from './probe-firewall.ts';
 import { BRIDGE_MISCONFIGURED, OFFLOADS_UNCHECKED } from './problems.ts';
-import { Reconciler } from './reconciler/reconciler.ts';
+import type { KernelPlan } from './reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from './reconciler/reconciled-plan.ts';
+import { Reconciler, UNTIL_STOPPED } from './reconciler/reconciler.ts';
 import { listRemovableHostResources, removeLeftoverResources } from './removable-resources.ts';
 import {
   ExposedAddressManager,
   type ExposedAddressRecord,
 } from './routes/exposed-address-manager.ts';
 import { HostRouteManager, Ipv6ForwardingChecker } from './routes/host-route-manager.ts';
-import { NodeRouteManager, type NodeRoutingPlan } from './routes/node-route-manager.ts';
+import { addNodeRouting, type NodeRouting, planNodeRouting } from './routes/node-route-manager.ts';
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
+/**
+ * The pace of repairs to the bridge and to other programs' chains. The delay lets a script finish
+ * its steps, such as those of a firewall reload. The interval limits the cost of many containers
+ * that start, and of a program that undoes each repair.
+ */
+const REPAIR_PACE: Pace = { delayMs: 1000, intervalMs: 5000 };
+/** The kernel announces neither that it has stopped snooping, nor that an eBPF program is gone. */
+const BRIDGE_RECHECK_MS = 60_000;
 
 export class HostNetwork {
   readonly #queue = new JobQueue(MAX_WAITING_CALLS);
   /** A separate queue for firewall probes, so that they do not delay configuration changes. */
   readonly #probeQueue = new JobQueue(MAX_WAITING_CALLS);
-  /** The writer for all of the host's nftables tables. */
-  readonly nftTables: NftTableManager;
-  /** Applies the features' plans. */
+  /** Applies the plans of the host and of the features. */
   readonly reconciler: Reconciler;
   readonly facts = new HostFacts();
   readonly #bridge: Bridge;
@@ -73,19 +82,26 @@ export class HostNetwork {
   readonly #externalPortRestorer: ExternalPortRestorer;
   readonly #workloadScanner: AttachedWorkloadScanner;
   readonly #exposures: ExposedAddressManager;
-  readonly #firewall: HostFirewall;
-  readonly #forwarding: Ipv4Forwarding;
+  /** Null until `setUpFirewall`. The previous run's rules stay until then. */
+  readonly #firewall = new OwnedFact<HostFirewall | null>(null, Object.is);
+  #bridgePlan: ReconciledPlan<KernelPlan> | null = null;
   readonly routes: HostRouteManager;
   /** The routes to other Kubernetes nodes, or null unless this is a cluster's primary network. */
-  readonly #nodeRoutes: NodeRouteManager | null;
+  #nodeRouting: NodeRouting | null = null;
   readonly bootProtector: BootProtector;
   readonly ipv6Forwarding: Ipv6ForwardingChecker;
   readonly portSecurity: PortSecurity;
   readonly #context: HostNetworkContext;
   readonly #kernelTableMonitor = new KernelTableMonitor();
-  #isUp = false;
-  /** The bridge's MTU at the last check, or null before the first check. */
-  readonly #checkedMtu = new OwnedFact<number | null>(null);
+  readonly #scope: Pick<Scope, 'isStopping'>;
+  readonly #repairPace: Pace;
+  /** The host's interfaces without workloads' ports, whose changes then disturb no reader. */
+  readonly #links = derive(() =>
+    this.#bridge.links().filter(({ name }) => !isWorkloadBridgePort(name)),
+  );
+  readonly #bridgeMtu = derive(
+    () => this.#links.value.find(({ name }) => name === this.#context.config.bridge)?.mtu,
+  );
   readonly #counters = {
     ruleRepairs: 0,
     bridgeRepairs: 0,
@@ -98,10 +114,16 @@ export class HostNetwork {
    * Creates the manager without changing the host.
    * @throws {ConfigError} If the MTU is out of range.
    */
-  constructor(context: HostNetworkContext) {
+  constructor(
+    context: HostNetworkContext,
+    scope: Pick<Scope, 'isStopping'> = { isStopping: false },
+    repairPace = REPAIR_PACE,
+  ) {
     const { bridge, mtu, expectNpc, kubernetes } = context.config;
     checkMtu(mtu);
     this.#context = context;
+    this.#scope = scope;
+    this.#repairPace = repairPace;
     this.#bridge = new Bridge(context);
     // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
     // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
@@ -110,34 +132,16 @@ export class HostNetwork {
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
     this.#exposures = new ExposedAddressManager(context, this.#bridge);
     this.routes = new HostRouteManager(context, this.#exposures, this.facts);
-    this.#nodeRoutes = kubernetes?.isSecondNetwork === false ? new NodeRouteManager(context) : null;
     this.bootProtector = new BootProtector(context, this.routes);
     const { routes, bootProtector } = this;
     this.reconciler = new Reconciler({ ...context, routes, bootProtector });
-    this.nftTables = new NftTableManager(context, this.reconciler.flushGuard);
-    this.#forwarding = new Ipv4Forwarding(context);
     this.ipv6Forwarding = new Ipv6ForwardingChecker(context);
     this.#externalPortRestorer = new ExternalPortRestorer(context);
     this.#workloadScanner = new AttachedWorkloadScanner(this.#bridge, context);
     this.portSecurity = new PortSecurity(context, this, () => {
       this.#counters.portRepairs += 1;
     });
-    const { nftTables } = this;
-    const parts = {
-      nftTables,
-      routes,
-      nodeRoutes: this.#nodeRoutes,
-      bridge: this.#bridge,
-      exposures: this.#exposures,
-      forwarding: this.#forwarding,
-    };
-    this.#firewall = new HostFirewall({ ...context, ...parts }, () => {
-      this.#counters.ruleRepairs += 1;
-      // A reloaded firewall has lost the accept rules too. `reconcile` retries after a failure.
-      this.#queue.run(() => this.#firewall.apply()).catch(() => {});
-    });
     context.env.health.watch(() => this.#findProblems());
-    context.env.scheduler.follow('the rules for routed LANs', () => this.settleFirewall());
   }
 
   /**
@@ -171,26 +175,67 @@ export class HostNetwork {
   }
 
   /**
-   * Applies the firewall rules and updates workload MTUs. Call this after `setUpBridge`.
+   * Applies the firewall rules, updates workload MTUs, and starts to repair what other programs
+   * change. Call this after `setUpBridge`.
    * @throws {WeaveError} `ip-failed` or `nft-failed`.
    */
-  setUpFirewall(): Promise<void> {
-    return this.#queue.run(async () => {
-      this.#forwarding.adopt();
-      this.#nodeRoutes?.adopt();
-      await this.#firewall.start();
+  async setUpFirewall(): Promise<void> {
+    await this.#queue.run(async () => {
+      this.#firewall.value ??= this.#createFirewall();
+      await this.#firewall.value.settle();
+      await this.reconciler.flushGuard.start();
       this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
       await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
-      const links = this.#bridge.links();
       this.ensureBridgeNetfilter();
       await this.portSecurity.setUp(() => this.#workloadScanner.list());
-      await this.#context.offloadGuard.reconcile(
-        listWorkloadEntrances(this.#context.config.bridge, links),
-      );
+      await this.#guardOffloads(this.#bridge.links());
       this.routes.check();
-      this.#isUp = true;
-      await this.#applyForwarding();
-      this.bootProtector.start();
+      this.bootProtector.start(this.#firewall.value);
+    });
+    this.#bridgePlan ??= this.#addBridgePlan();
+    // The plan retries a failure.
+    await this.#bridgePlan.settle().catch(() => {});
+  }
+
+  #createFirewall(): HostFirewall {
+    const { reconciler, facts } = this;
+    const context = this.#context;
+    if (context.config.kubernetes?.isSecondNetwork === false) {
+      this.#nodeRouting = addNodeRouting(context, reconciler, () => {
+        const wanted = facts.nodeRoutes.value;
+        return (
+          wanted && planNodeRouting(context, this.#links.value, this.routes.exposedCidrs(), wanted)
+        );
+      });
+    }
+    return new HostFirewall({
+      ...context,
+      reconciler,
+      facts,
+      scope: this.#scope,
+      repairPace: this.#repairPace,
+      links: this.#links,
+      exposures: this.#exposures,
+      routedNodes: this.#nodeRouting?.nodes ?? null,
+      counters: this.#counters,
+    });
+  }
+
+  /** The repairs are chosen in the queue, because a request before them may change the bridge. */
+  #addBridgePlan(): ReconciledPlan<KernelPlan> {
+    const { monitor, env } = this.#context;
+    return this.reconciler.add<KernelPlan>(UNTIL_STOPPED, {
+      name: 'bridge/repair',
+      what: 'the bridge and its ports',
+      pace: this.#repairPace,
+      plan: () => {
+        monitor.changeCount('interfaces');
+        // A saved address may wait for a conflicting route to go.
+        monitor.changeCount('routes');
+        hasPassed(env.clock, env.clock.nowMs() + BRIDGE_RECHECK_MS);
+        return this.#scope.isStopping ? null : {};
+      },
+      onApplied: () => this.#queue.run(() => this.#repairBridge()),
     });
   }
 
@@ -202,13 +247,6 @@ export class HostNetwork {
    */
   attachTap(kernelPort?: KernelPort | null): Promise<void> {
     return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
-  }
-
-  /**
-   * Returns the names of all host interfaces, including ports that were detached from the bridge.
-   */
-  interfaceNames(): Promise<ReadonlySet<string>> {
-    return this.#queue.run(async () => linkNames(this.#bridge.links()));
   }
 
   /**
@@ -238,9 +276,10 @@ export class HostNetwork {
       const problem = isAssigned ? null : (this.routes.createConflictChecker()(address) ?? wider);
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
-      const changed = await this.#exposures.expose(cidr, options, () => this.#firewall.apply());
+      const changed = await this.#exposures.expose(cidr, options, async () =>
+        this.#firewall.value?.settle(),
+      );
       this.routes.check();
-      this.bootProtector.update();
       return changed;
     });
   }
@@ -249,81 +288,37 @@ export class HostNetwork {
   hide(cidr: string): Promise<boolean> {
     return this.#queue.run(async () => {
       const changed = this.#exposures.hide(cidr);
-      await this.#firewall.apply().catch(deferFirewallError);
+      await this.#firewall.value?.settle().catch(deferFirewallError);
       this.routes.check();
-      this.bootProtector.update();
       return changed;
     });
   }
 
-  /** Updates the firewall rules for the LANs of `weave route`. Idempotent. */
-  setLans(lans: RoutedLanSubnets): Promise<void> {
-    return this.#queue.run(async () => {
-      this.routes.setServedNetworks(listServedNetworks(lans));
-      await this.#firewall.setLans(lans);
-    });
-  }
-
-  async #syncNodeRoutes(plan?: NodeRoutingPlan): Promise<void> {
-    if (!this.#isUp || this.#nodeRoutes === null) return;
-    const before = this.#nodeRoutes.addresses;
-    this.#nodeRoutes.sync(this.routes.exposedCidrs(), plan);
-    if (plan !== undefined || !isDeepStrictEqual(before, this.#nodeRoutes.addresses))
-      await this.#firewall.apply();
-  }
-
   /**
-   * Enables IPv4 forwarding for the overlay's flows. `forwardsIpv4` shows the outcome immediately,
-   * and the promise resolves once the other interfaces forward too. Idempotent.
-   * @param devices The LAN interfaces and uplinks that must forward, or null to enable no more.
+   * Resolves once the host's own tables, routes and forwarding match the current facts. It does
+   * nothing before `setUpFirewall`.
    */
-  setForwarding(devices: readonly string[] | null): Promise<void> {
-    if (devices !== null) this.#forwarding.enableOnBridge();
-    return this.#queue.run(() => {
-      this.#forwarding.requiredDevices = devices;
-      return this.#applyForwarding();
-    });
-  }
-
-  /** Lifts the forwarding filter if another program has taken over. Call this every second. */
-  checkForwarding(): Promise<void> | undefined {
-    if (!this.#forwarding.isSuperseded) return undefined;
-    return this.#queue.run(() => this.#applyForwarding());
-  }
-
-  async #applyForwarding(): Promise<void> {
-    if (this.#isUp) await this.#forwarding.apply(() => this.#firewall.apply());
-  }
-
-  /** Resolves once the host's own tables and forwarding match the current facts. */
   async settleFirewall(): Promise<void> {
-    const { unmasqueradedRanges, dnsRedirect, nodeRoutes, neighbours } = this.facts;
-    const [ranges, server, plan] = [unmasqueradedRanges.value, dnsRedirect.value, nodeRoutes.value];
-    void neighbours.value;
-    await Promise.all([
-      ranges && this.#queue.run(() => this.#firewall.setUnmasqueradedRanges(ranges)),
-      server && this.#queue.run(() => this.#firewall.setDnsRedirect(server)),
-      plan && this.#queue.run(() => this.#syncNodeRoutes(plan)),
-      this.#queue.run(() => this.#firewall.apply()),
-      this.setForwarding(this.facts.forwardingDevices.value),
-      this.setLans(this.facts.lans.value),
-    ]);
+    const firewall = untracked(() => this.#firewall.value);
+    if (firewall === null) return;
+    await this.#nodeRouting?.settle();
+    this.routes.check();
+    await firewall.settle();
   }
 
   /** Filters the other interfaces of a container. Call this before its new port is brought up. */
-  filterAttachedContainers(): Promise<void> {
-    return this.#firewall.applyTransitRules();
+  async filterAttachedContainers(): Promise<void> {
+    await this.#firewall.value?.settleBridgeTable();
   }
 
-  /** Whether the kernel has the DNS redirect, which it lacks before the set-up, or without NAT. */
+  /** A fact: whether the kernel has the DNS redirect, which needs `setUpFirewall` and NAT. */
   get redirectsDns(): boolean {
-    return this.#firewall.redirectsDns;
+    return this.#firewall.value?.redirectsDns ?? false;
   }
 
   /** Call this only after the data plane has stopped, because it may admit workers to port 53. */
-  removeDnsRedirect(): Promise<void> {
-    this.facts.dnsRedirect.value = null;
-    return this.#queue.run(() => this.#firewall.removeDnsRedirect());
+  async removeDnsRedirect(): Promise<void> {
+    await this.#firewall.value?.removeDnsRedirect();
   }
 
   /** Returns the overlay addresses that this host may announce, which excludes one being added. */
@@ -349,35 +344,29 @@ export class HostNetwork {
     });
   }
 
-  /**
-   * Restores the host's network configuration if another program has changed it. Returns whether
-   * anything was repaired. Call this every few seconds.
-   */
-  reconcile(nowMs = this.#context.env.clock.nowMs()): Promise<boolean> {
-    return this.#queue.run(() => this.#reconcile(nowMs));
+  /** Repairs now what other programs have changed, and returns whether there was anything. */
+  async reconcile(): Promise<boolean> {
+    const before = this.counters();
+    this.checkUnannouncedState();
+    this.#context.monitor.dispatchTableChanges();
+    await this.#bridgePlan?.commit();
+    await this.settleFirewall();
+    return !isDeepStrictEqual(this.#counters, before);
   }
 
-  /**
-   * Checks the state whose changes the kernel does not announce, which is much cheaper than
-   * `reconcile`. Returns true if `reconcile` is needed although the host is unchanged.
-   */
-  checkUnannouncedState(): boolean {
-    if (!this.#isUp) return false;
+  /** Checks the state whose changes the kernel does not announce. Call this every five seconds. */
+  checkUnannouncedState(): void {
+    if (this.#bridgePlan === null) return;
     const { netns, sysctl } = this.#context;
-    if (netns.readIptablesLegacyFilter(netns.host) !== null) return true;
+    this.#firewall.value?.thirdPartyChains.readIptablesLegacy();
     if (this.#bridge.repairKernelPort()) this.#counters.tapRepairs += 1;
     sysctl.retryFailedWrites();
-    this.bootProtector.checkStrandedSockets();
     this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
-    return false;
   }
 
-  async #reconcile(nowMs: number): Promise<boolean> {
-    // Do not repair anything before `setUp` has finished or after `tearDown`.
-    if (!this.#isUp) return false;
-    const { config, env, ip, netns, sysctl, offloadGuard } = this.#context;
+  async #repairBridge(): Promise<void> {
+    const { config, env, ip, netns } = this.#context;
     const counters = this.#counters;
-    const before = this.counters();
     let links = this.#bridge.links();
     const wanted = (link: LinkState): boolean => link.name === config.bridge;
     if (!links.some(wanted)) {
@@ -389,49 +378,42 @@ export class HostNetwork {
     if (await this.#bridge.repairState(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
     if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
-    if (this.#bridge.repairKernelPort()) counters.tapRepairs += 1;
     this.#bridge.checkPorts(links);
-    sysctl.retryFailedWrites();
     const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;
     if (this.#externalPortRestorer.repair(bridge, links)) {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
-    this.#checkedMtu.value = bridge.mtu;
     counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
       this.routes.createConflictChecker(),
     );
-    if (await this.#firewall.repair(links)) counters.ruleRepairs += 1;
     this.ensureBridgeNetfilter();
-    ip.change(netns.host, this.#snooping.planRepairs(bridge, links, nowMs));
+    ip.change(netns.host, this.#snooping.planRepairs(bridge, links, env.clock.nowMs()));
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
-    await offloadGuard.reconcile(listWorkloadEntrances(config.bridge, links));
-    this.routes.repair();
-    await this.#applyForwarding();
-    this.bootProtector.update();
-    this.#kernelTableMonitor.check(netns.readTableUsage(netns.host));
-    await this.#syncNodeRoutes();
-    return !isDeepStrictEqual(counters, before);
+    await this.#guardOffloads(links);
+  }
+
+  #guardOffloads(links: readonly LinkState[]): Promise<void> {
+    const { config, offloadGuard } = this.#context;
+    return offloadGuard.reconcile(listWorkloadEntrances(config.bridge, links));
   }
 
   /** Whether the kernel routes IPv4 packets that arrive on the bridge. */
   get forwardsIpv4(): boolean {
-    const { sysctl, netns } = this.#context;
-    return sysctl.read(netns.host, forwardingKey(this.#context.config.bridge)) !== '0';
+    return isForwarding(this.#context, this.#context.config.bridge);
   }
 
   /** Whether another program has disabled IPv6 on the bridge by lowering its MTU. */
   get hasLostIpv6(): boolean {
     return (
-      this.#context.ipv6Mapping.range !== null &&
-      (this.#checkedMtu.value ?? Infinity) < IPV6_MIN_MTU
+      this.#context.ipv6Mapping.range !== null && (this.#bridgeMtu.value ?? Infinity) < IPV6_MIN_MTU
     );
   }
 
   #findProblems(): Problem[] {
     const problems = this.#kernelTableMonitor.problems();
     if (this.hasLostIpv6) {
-      const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#checkedMtu.value}`;
+      const text = `this host has no IPv6 overlay address because the bridge MTU was lowered to ${this.#bridgeMtu.value}`;
       const fix = chooseAdvice<Fix | string>(
         fixByRunning(formatSetMtuCommand(IPV6_MIN_MTU)),
         'raise WEAVE_MTU in the DaemonSet',
@@ -458,7 +440,7 @@ export class HostNetwork {
     return hasRules && this.#bridge.links().some(leadsToWorkload);
   }
 
-  /** Whether the bridge has containers that Weave Net 2 attached. `reconcile` updates the value. */
+  /** Whether the bridge has containers that Weave Net 2 attached. It is a fact. */
   get hasLegacyContainers(): boolean {
     return this.#snooping.hasLegacyContainers.value;
   }
@@ -487,22 +469,30 @@ export class HostNetwork {
     return this.#netfilter?.problem.value ?? null;
   }
 
+  get needsBridgeNetfilter(): boolean {
+    return this.#netfilter !== null;
+  }
+
   /** Ensures that bridged packets between workloads traverse netfilter. Call this every second. */
   ensureBridgeNetfilter(): void {
     if (this.#netfilter?.check()) this.#counters.ruleRepairs += 1;
+  }
+
+  /** Stops maintaining the host's configuration, and leaves it in place. */
+  async stop(): Promise<void> {
+    this.#bridgePlan = null;
+    this.routes.stop();
+    await Promise.all([this.bootProtector.stop(), this.reconciler.stop()]);
   }
 
   /**
    * Removes all rules and interfaces, including those in workloads, for `weave reset`.
    * @throws {WeaveError} `reset-incomplete` if anything could not be removed.
    */
-  tearDown(): Promise<void> {
-    return this.#queue.run(async () => {
-      this.#isUp = false;
-      this.routes.stop();
-      await this.bootProtector.stop();
-      await this.reconciler.stop();
-      await this.nftTables.stop();
+  async tearDown(): Promise<void> {
+    // This precedes the queue, because a plan that is being applied may wait for its turn there.
+    await this.stop();
+    await this.#queue.run(async () => {
       this.#exposures.forget();
       const leftovers = listRemovableHostResources(this.#context.config.bridge, this.#context);
       const problems = await removeLeftoverResources(leftovers);
@@ -527,9 +517,6 @@ const listWorkloadEntrances = (bridge: string, links: readonly LinkState[]): Lin
         link.name !== bridge &&
         links.every((port) => port.master !== link.name || isVmBridgePort(port)),
   );
-
-const linkNames = (links: readonly LinkState[]): ReadonlySet<string> =>
-  new Set(links.map(({ name }) => name));
 
 function checkMtu(mtu: number | null): void {
   if (mtu === null) return;

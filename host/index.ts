@@ -11,9 +11,7 @@ import type { ReportMetrics } from '../lib/core/metrics.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import { readBridgeMac } from './bridge/bridge.ts';
 import type { HostContext } from './context.ts';
-import { ALL_TABLES } from './firewall/layout.ts';
 import { installStoppedGuard, removeStoppedGuard } from './firewall/stopped-guard.ts';
-import { findUnknownTables } from './firewall/unknown-tables.ts';
 import { HostNetwork } from './host-network.ts';
 import { createFirewallProbeRoutes } from './http-routes.ts';
 import { createHostDeps } from './linux/host-deps.ts';
@@ -55,9 +53,8 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   const ipv6Range = config.ipam?.ipv6Range ?? null;
   const hostDeps = createHostDeps({ ...config, engines, ipv6Range }, env);
   const localPeer = choosePeerName(readBridgeMac(config.bridge, hostDeps));
-  const host = new HostNetwork({ ...hostDeps, config, store, localPeer });
-  context.scope.add('firewall', () => Promise.all([host.reconciler.stop(), host.nftTables.stop()]));
-  context.scope.add('boot rules', () => host.bootProtector.stop());
+  const host = new HostNetwork({ ...hostDeps, config, store, localPeer }, context.scope);
+  context.scope.add('host network', () => host.stop());
   context.register({
     routes: createFirewallProbeRoutes(host),
     report: () => ({
@@ -70,31 +67,12 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   return { ...context, localPeer, host, hostDeps };
 }
 
-/** Starts the periodic checks that repair the bridge and the firewall. */
-export function startHostRepairs({
-  env: { scheduler, health },
-  scope,
-  host,
-  hostDeps,
-}: HostContext): void {
-  scheduler.watchHost(() => hostDeps.monitor.changeCount('anything'));
-  scope.add('host monitor', () => scheduler.watchHost(() => 0));
+/** Starts the periodic checks of the state whose changes the kernel does not announce. */
+export function startHostRepairs({ env: { scheduler }, host }: HostContext): void {
   scheduler.every(SWEEP_INTERVAL_MS, 'the sweep', () => host.reconciler.sweep());
-  const reconcile = () => host.reconcile();
-  scheduler.afterHostChanges(5000, 'host network reconciliation', reconcile, () =>
-    host.checkUnannouncedState(),
-  );
-  scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
-  scheduler.every(1000, 'IP forwarding check', () => host.checkForwarding());
-  let hasUnknownTables = false;
-  const scanTables = () => {
-    const problems = findUnknownTables(hostDeps.nft.listChains(hostDeps.netns.host), ALL_TABLES);
-    hasUnknownTables = problems.length > 0;
-    return problems;
-  };
-  scheduler.every(60_000, 'unknown nftables tables', scanTables, true);
-  // Look again for each report, so that the warning ends as soon as the table is deleted.
-  health.watch(() => (hasUnknownTables ? scanTables() : null));
+  scheduler.every(5000, 'unannounced host state', () => host.checkUnannouncedState());
+  if (host.needsBridgeNetfilter)
+    scheduler.every(1000, 'bridge netfilter check', () => host.ensureBridgeNetfilter());
 }
 
 /**
@@ -109,6 +87,7 @@ export function guardWhileStopped(
   const { flushGuard } = host.reconciler;
   let isRemoved = false;
   const remove = (): void => {
+    if (isRemoved) stopTrying();
     if (isRemoved || !flushGuard.isInEffect) return;
     removeStoppedGuard(hostDeps);
     isRemoved = true;

@@ -45,7 +45,6 @@ import { planNeighbourTableLimitRestore } from './bridge/sysctls.ts';
 import {
   forceForwardingKey,
   formatIpv6ForwardingMarker,
-  hasGlobalSwitchMarker,
   listMarkedIndexes,
 } from './firewall/forwarding-rules.ts';
 import { ALL_TABLES } from './firewall/layout.ts';
@@ -53,7 +52,7 @@ import { renderDeleteTablesScript } from './firewall/nft-table-spec.ts';
 import { listStoppedGuardLinks, removeStoppedGuard } from './firewall/stopped-guard.ts';
 import { removeAcceptChain } from './firewall/third-party-chain-manager.ts';
 import { getAcceptChainPrefix, toThirdPartyChainRef } from './firewall/third-party-chain-rules.ts';
-import { forwardingKey, GLOBAL_SWITCH, readGlobalSwitch } from './forwarding/ipv4-forwarding.ts';
+import { forwardingKey, readGlobalSwitch } from './forwarding/ipv4-forwarding.ts';
 import type { HostDeps } from './linux/host-deps.ts';
 import {
   isWorkloadBridgePort,
@@ -62,6 +61,7 @@ import {
 } from './linux/interface-names.ts';
 import type { LinkState } from './linux/link-state.ts';
 import { describePolicyRouting, removePolicyRouting } from './linux/policy-routing.ts';
+import { writeTablesOnce } from './reconciler/table-writer.ts';
 
 export interface RemovableHostResource {
   /** A human-readable name for this kind of resource. */
@@ -83,7 +83,7 @@ export function listRemovableHostResources(
 ): readonly RemovableHostResource[] {
   const root = findHostRootForNetns(deps.netns.host.inode);
   return [
-    forwardingLeftover(bridge, deps),
+    forwardingLeftover(deps),
     // The interfaces must go before the rules that protect them, or the overlay is briefly open.
     ...kernelLeftovers(bridge, deps),
     ...firewallLeftovers(bridge, deps),
@@ -109,24 +109,17 @@ export async function removeStaleTables({
   const stale = ALL_TABLES.filter(
     (table) => !kept.includes(table.name) && nft.fingerprint(host, [table]) !== '',
   );
-  if (stale.length > 0) await nft.apply(host, renderDeleteTablesScript(stale));
+  if (stale.length > 0) await writeTablesOnce(hostDeps, renderDeleteTablesScript(stale));
 }
 
-/**
- * Returns the forwarding settings that the router has enabled. An earlier version used the global
- * switch. That stays on if the host has another bridge with an address, because Docker, Podman or
- * libvirt may now depend on it.
- */
-function forwardingLeftover(bridge: string, deps: HostDeps): RemovableHostResource {
+/** Returns the forwarding settings that the router has enabled. */
+function forwardingLeftover(deps: HostDeps): RemovableHostResource {
   const { ip, nft, netns, sysctl } = deps;
-  const isRoutedBridge = ({ name, kind, addresses }: LinkState): boolean =>
-    kind === 'bridge' && name !== bridge && addresses.length > 0;
   const find = (): string[] => {
     const chains = nft.listChains(netns.host);
     const links = ip.links(netns.host);
     const indexes = listMarkedIndexes(chains, readGlobalSwitch(deps));
     return [
-      ...(hasGlobalSwitchMarker(chains) && !links.some(isRoutedBridge) ? [GLOBAL_SWITCH] : []),
       ...links
         .filter(({ index }) => indexes.includes(index))
         .map(({ name }) => forwardingKey(name)),
@@ -170,7 +163,7 @@ function firewallLeftovers(bridge: string, deps: HostDeps): readonly RemovableHo
     {
       description: 'nftables tables',
       find: () => tables().map(({ family, name }) => `${family} ${name}`),
-      remove: () => nft.apply(host, renderDeleteTablesScript(tables())),
+      remove: () => writeTablesOnce(deps, renderDeleteTablesScript(tables())),
     },
   ];
 }

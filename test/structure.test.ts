@@ -124,6 +124,34 @@ test('no code can obtain the address of a buffer, except lib/sys/native-memory.t
   }
 });
 
+/** Lists the product's files that match, apart from the netlink clients in lib/sys/. */
+const listCallers = (pattern: RegExp): string[] =>
+  files
+    .filter(
+      ({ path, text }) => isProduct(path) && !path.startsWith('lib/sys/') && pattern.test(text),
+    )
+    .map(({ path }) => path)
+    .sort();
+
+test('one module writes nftables tables, apart from the exceptions in host/README.md', () => {
+  const writes =
+    /\bnft(Tool)?\s*\.(apply|changeElements|openSocket)\b|new Nftables(Batch|SetClient)\b|program: 'nft'|'nft', '(?!list)/;
+  const exceptions = [
+    'features/docker/resolver/dns-diversion.ts',
+    'features/kubernetes/node/detach-all-pods.ts',
+    'host/firewall/flush-guard.ts',
+    'host/firewall/stopped-guard.ts',
+    'host/firewall/third-party-chain-manager.ts',
+    'host/linux/nft-tool.ts',
+  ];
+  assert.deepEqual(listCallers(writes), [...exceptions, 'host/reconciler/table-writer.ts']);
+});
+
+test('one module writes routes and routing rules', () => {
+  const writes = /(?<!maps)\.(add|replace|delete)Route\(|netlink\s*\.(add|delete)Rule\(/;
+  assert.deepEqual(listCallers(writes), ['host/linux/policy-routing.ts']);
+});
+
 test('lines are at most 100 columns wide', () => {
   const wrong: string[] = [];
   for (const file of files) {

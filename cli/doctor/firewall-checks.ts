@@ -1,7 +1,7 @@
 /**
  * Defines the probe packets that a host's firewall must allow, and the problems that `weave doctor`
  * prints when they are dropped. The router sends the probes; see
- * host/firewall/probe-firewall.ts.
+ * host/probe-firewall.ts.
  */
 
 import { NFT_TABLE, WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';

@@ -67,13 +67,13 @@ export class EngineOutageMonitor {
     return this.#countChanges() !== this.#checkedChanges.value;
   }
 
-  /** Counts the changes to the host, or returns null if no running engine has containers. */
+  /** Counts the changes to nftables, or returns null if no running engine has containers. */
   #countChanges(): number | null {
     const { config, hostDeps } = this.#context;
     const isUsed = config.engineSockets.some(
       (socket) => isWatched(this.#context, socket) && this.#hasContainers(socket),
     );
-    return isUsed ? hostDeps.monitor.changeCount('anything') : null;
+    return isUsed ? hostDeps.monitor.changeCount('ruleset') : null;
   }
 
   /** Call this some seconds after a change, because Docker restores its rules after some reloads. */

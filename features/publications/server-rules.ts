@@ -1,8 +1,9 @@
 /** Builds the nftables chains with which a server forwards its published ports. */
-import type { BootProtection } from '../../host/boot/boot-rules.ts';
+
 import { MARKS, stage } from '../../host/firewall/layout.ts';
 import type { NftChains } from '../../host/firewall/nft-table-spec.ts';
 import { drop } from '../../host/firewall/rule-syntax.ts';
+import type { BootProtection } from '../../host/reconciler/kernel-plan.ts';
 import { joinHostPort } from '../../lib/core/ip.ts';
 import {
   count,

@@ -5,8 +5,11 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import { StateFileName } from '../../lib/api/host-resource-names.ts';
-import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { createFactMap, derive, untracked } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
+import { Follower } from '../../lib/core/io/follower.ts';
 import { replaceFile } from '../../lib/core/io/replace-file.ts';
 import { readSockets, SocketState } from '../../lib/core/io/socket-table.ts';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
@@ -15,37 +18,33 @@ import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { runInsideNetns } from '../linux/netns-manager.ts';
+import type { BootProtection } from '../reconciler/kernel-plan.ts';
+import { writeTablesOnce } from '../reconciler/table-writer.ts';
 import type { HostRouteManager } from '../routes/host-route-manager.ts';
-import { BOOT_TABLE, type BootProtection, buildBootTable } from './boot-rules.ts';
+import { BOOT_TABLE, buildBootTable } from './boot-rules.ts';
+
+/** The kernel does not announce that a stranded socket has closed. */
+const STRANDED_CHECK_MS = 5000;
+/** Limits the CPU time that is lost to a program which keeps loading the table. */
+const RELEASE_PACE = { delayMs: 0, intervalMs: 200 };
 
 export class BootProtector {
   readonly #context: HostNetworkContext;
   readonly #routes: HostRouteManager;
   readonly #saver: DebouncedSaver;
-  readonly #removal: WatchedOperation;
   /** Each feature's protection, or null until the feature's own routes and rules are in force. */
-  readonly #protections = new Map<string, BootProtection | null>();
+  readonly #protections = createFactMap<string, BootProtection | null>();
+  #followers: readonly Follower[] | null = null;
   /** The content of the file, or of its next write. It is null if there was no file. */
   #script: string | null = null;
-  /** Whether the file is from the previous run, and may protect what this run does not know yet. */
-  #isInherited = false;
   /** The last script that was applied to the table, and the table's fingerprint afterwards. */
   #released: { readonly script: string; readonly fingerprint: string } | null = null;
-  #releasing: Promise<unknown> = Promise.resolve();
-  #phase: 'starting' | 'running' | 'stopped' = 'starting';
 
   constructor(context: HostNetworkContext, routes: HostRouteManager) {
-    const { health } = context.env;
     this.#context = context;
     this.#routes = routes;
     const save = () => replaceFile(this.#path, this.#script ?? '');
-    this.#saver = new DebouncedSaver('boot rules', { save, health });
-    this.#removal = health.watchOperation((reason) =>
-      OPERATION_FAILED.create(
-        'firewall/boot rules',
-        `failed to delete the nftables table ${BOOT_TABLE.name} (${reason}), so published ports stay closed`,
-      ),
-    );
+    this.#saver = new DebouncedSaver('boot rules', { save, health: context.env.health });
   }
 
   /**
@@ -55,46 +54,47 @@ export class BootProtector {
   register(feature: string): (protection: BootProtection) => void {
     this.#protections.set(feature, null);
     return (protection) => {
-      if (isDeepStrictEqual(protection, this.#protections.get(feature))) return;
-      this.#protections.set(feature, protection);
-      this.update();
+      const before = untracked(() => this.#protections.get(feature));
+      if (!isDeepStrictEqual(protection, before)) this.#protections.set(feature, protection);
     };
   }
 
-  /** Call this once the host's firewall and routes have been set up. */
-  start(): void {
-    if (this.#phase !== 'starting') return;
-    this.#phase = 'running';
+  /** Starts to save the rules, and to delete their table when it is no longer needed. */
+  start(firewall: { readonly isInForce: boolean }): void {
+    if (this.#followers !== null) return;
+    const { scheduler, health } = this.#context.env;
     this.#script = readTextOrNull(this.#path);
-    this.#isInherited = this.#script !== null;
-    this.update();
-  }
-
-  /** Saves the rules if they have changed, and deletes their table if it is no longer needed. */
-  update(): void {
-    if (this.#phase !== 'running' || this.#protections.size === 0) return;
-    const isComplete = ![...this.#protections.values()].includes(null);
-    if (!isComplete && this.#isInherited) return;
-    const script = this.#render(this.#listProtections());
-    if (script !== this.#script) {
+    // The previous run's file may protect what this run does not know yet.
+    const isInherited = this.#script !== null;
+    const save = scheduler.follow('the boot rules', () => {
+      if (isInherited ? !this.#isComplete : this.#protections.size === 0) return;
+      const script = this.#render(this.#listProtections());
+      if (script === this.#script) return;
       this.#script = script;
       this.#saver.markChanged();
-    }
-    if (!isComplete || this.#routes.hasFailed) return;
-    this.#releasing = this.#releasing.then(() =>
-      this.#removal.attemptAsync(() => this.#releaseTable()),
+    });
+    const isReplaced = derive(
+      () => this.#isComplete && this.#routes.isInForce && firewall.isInForce,
     );
-  }
-
-  /** Notices when the last stranded socket has closed, which the kernel does not announce. */
-  checkStrandedSockets(): void {
-    if (this.#released?.fingerprint) this.update();
+    const release = new Follower(
+      () => isReplaced.value && this.#releaseTable(),
+      () => {},
+      RELEASE_PACE,
+    );
+    this.#followers = [save, release];
+    health.watch(() => {
+      if (release.failure === null) return null;
+      return OPERATION_FAILED.create(
+        'firewall/boot rules',
+        `failed to delete the nftables table ${BOOT_TABLE.name} (${errorText(release.failure.error)}), so published ports stay closed`,
+      );
+    });
   }
 
   /** Writes any pending change. The file and the table stay as they are afterwards. */
   async stop(): Promise<void> {
-    this.#phase = 'stopped';
-    await this.#releasing;
+    this.#followers ??= [];
+    await Promise.all(this.#followers.map((follower) => follower.stop()));
     await this.#saver.flush();
     await this.#saver.end();
   }
@@ -103,9 +103,13 @@ export class BootProtector {
     return `${this.#context.config.dbPrefix}${StateFileName.bootRules}`;
   }
 
+  get #isComplete(): boolean {
+    return this.#protections.size > 0 && ![...this.#protections.values()].includes(null);
+  }
+
   #render(protections: readonly BootProtection[]): string {
     const { config, ip, netns } = this.#context;
-    const others = ip.links(netns.host).filter(({ name }) => name !== config.bridge);
+    const others = ip.links(netns.host, 'paths').filter(({ name }) => name !== config.bridge);
     const table = buildBootTable({
       bridge: config.bridge,
       meshPort: config.port,
@@ -123,18 +127,18 @@ export class BootProtector {
 
   /** Deletes the table, or reduces it to the destinations that the routes cannot protect. */
   async #releaseTable(): Promise<void> {
-    const { nft, netns } = this.#context;
+    const { nft, netns, monitor, env } = this.#context;
     const read = (): string => nft.fingerprint(netns.host, [BOOT_TABLE]);
-    if (read() === '') {
-      this.#released = null;
-      return;
-    }
+    // A saved ruleset may bring the table back at any time.
+    monitor.changeCount('ruleset');
+    if (read() === '') return;
     const networks = this.#listStrandedDestinations();
+    if (networks.length > 0) hasPassed(env.clock, env.clock.nowMs() + STRANDED_CHECK_MS);
     const script =
       networks.length === 0 ? renderDeleteTablesScript([BOOT_TABLE]) : this.#render([{ networks }]);
     if (isDeepStrictEqual(this.#released, { script, fingerprint: read() })) return;
-    await nft.apply(netns.host, script);
-    this.#released = { script, fingerprint: read() };
+    await writeTablesOnce(this.#context, script);
+    this.#released = networks.length === 0 ? null : { script, fingerprint: read() };
   }
 
   /**

@@ -14,19 +14,9 @@ import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.ts';
 import { drop, ipKeyword, matchOverlaySubnets, rejectUncounted } from '../firewall/rule-syntax.ts';
 import { NODE_VETH } from '../linux/interface-names.ts';
 import { listMeshSourcePorts } from '../linux/underlay-routes.ts';
+import type { BootProtection } from '../reconciler/kernel-plan.ts';
 
 export const [BOOT_TABLE] = TABLES.boot;
-
-/** What one feature needs to have closed at boot. */
-export interface BootProtection {
-  /** The destinations whose packets may leave only through the overlay bridge. */
-  readonly networks?: readonly Cidr[];
-  /** For each family, the ports that lead to other hosts, such as `tcp dport 80`. */
-  readonly published?: readonly {
-    readonly ports: readonly string[];
-    readonly nonClients: readonly Cidr[];
-  }[];
-}
 
 export interface BootRulesInput {
   readonly bridge: string;

@@ -7,6 +7,7 @@ import type { Logger } from '../../lib/core/log.ts';
 import { readLink } from '../linux/ip-configurator.ts';
 import { createNetnsManager } from '../linux/netns-manager.ts';
 import { nftTool } from '../linux/nft-tool.ts';
+import { writeTablesOnce } from '../reconciler/table-writer.ts';
 import { BOOT_TABLE } from './boot-rules.ts';
 
 /**
@@ -17,9 +18,10 @@ export async function loadBootRules(config: SharedConfig, log: Logger): Promise<
   try {
     const script = readTextOrNull(`${config.dbPrefix}${StateFileName.bootRules}`);
     if (!script) return;
-    const { host } = createNetnsManager(config.procPath);
+    const netns = createNetnsManager(config.procPath);
+    const { host } = netns;
     if (readLink(host, config.bridge) === null && nftTool.fingerprint(host, [BOOT_TABLE]) === '')
-      await nftTool.apply(host, script);
+      await writeTablesOnce({ nft: nftTool, netns }, script);
   } catch (error) {
     log.warn('failed to load the saved boot rules', { error: errorText(error) });
   }

@@ -34,8 +34,8 @@ export class MulticastSnooping {
   readonly hasLegacyContainers = new OwnedFact(false);
 
   /**
-   * Returns the changes needed to keep snooping working. Call this every few seconds with all of
-   * the host's links.
+   * Returns the changes needed to keep snooping working. Call this after each change and at least
+   * once a minute, with all of the host's links.
    */
   planRepairs(
     { name, multicastSnooping }: Pick<LinkState, 'name' | 'multicastSnooping'>,

@@ -15,8 +15,7 @@ import { matchLocalTransit } from './unmasqueraded-lan-rules.ts';
  * Each interface has an empty chain, whose name records the value of the global switch and the
  * interface's index. `weave reset` reads these names, so that it works without a router.
  */
-const MARKER_PREFIX = 'enabled-forwarding';
-const formatMarkerPrefix = (globalSwitch: string): string => `${MARKER_PREFIX}-${globalSwitch}-`;
+const formatMarkerPrefix = (globalSwitch: string): string => `enabled-forwarding-${globalSwitch}-`;
 
 /** Returns the interface indexes that were recorded while the global switch had this value. */
 export function listMarkedIndexes(chains: readonly NftChainInfo[], globalSwitch: string): number[] {
@@ -32,10 +31,6 @@ export const forceForwardingKey = (device: string): string =>
 
 /** Names the empty chain with which features/publications records that it has set that sysctl. */
 export const formatIpv6ForwardingMarker = (index: number): string => `forced-forwarding-${index}`;
-
-/** Returns whether the tables are those of an earlier version that turned on the global switch. */
-export const hasGlobalSwitchMarker = (chains: readonly NftChainInfo[]): boolean =>
-  chains.some(({ table, name }) => table === NFT_TABLE && name === MARKER_PREFIX);
 
 /** Returns the rules for the `forward` chain. They must not see packets from the overlay bridge. */
 export function renderForwardingJump({ enabledForwarding, bridge }: HostRulesetInput): string[] {

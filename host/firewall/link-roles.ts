@@ -4,7 +4,7 @@ import { type BridgeNames, DOCKER_VETH_NAME_PREFIXES } from '../linux/interface-
 import type { LinkState } from '../linux/link-state.ts';
 
 /** The netlink link kinds that connect to a physical network. A physical NIC's kind is empty. */
-export const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
+const PHYSICAL_KINDS = ['', 'bond', 'team', 'vlan', 'dsa'];
 
 /**
  * Returns the interface indexes of the bridges that connect this host to a physical network, such

@@ -4,7 +4,6 @@
  * while a base chain is being replaced can bypass both the old and the new chain.
  */
 import type { NftTableName } from '../../lib/core/nftables-types.ts';
-import type { NftRuleCompiler } from './nft-rule-enforcer.ts';
 
 export interface NftSetSpec {
   /** The type and flags, such as `type ifname; flags timeout;`. A map's type contains a colon. */
@@ -76,15 +75,6 @@ export function renderTableDiffScript(
     ...before.filter((table) => find(after, table) === undefined).flatMap(deleteTable),
   ]);
 }
-
-/** The rendering functions for `NftTableManager.manage` if the state is a list of tables. */
-export const NFT_TABLE_RENDERER: Pick<
-  NftRuleCompiler<readonly NftTableSpec[]>,
-  'renderAll' | 'renderChange'
-> = {
-  renderAll: renderTablesScript,
-  renderChange: (before, after) => renderTableDiffScript(before, after) || null,
-};
 
 const toScript = (commands: readonly string[]): string =>
   commands.length === 0 ? '' : `${commands.join('\n')}\n`;

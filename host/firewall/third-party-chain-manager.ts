@@ -7,21 +7,22 @@
  *
  * The accept rules are kept in helper chains, to which the other programs' chains jump (see
  * `getAcceptChainRef`). iptables-legacy tables are never modified; if they drop workload traffic,
- * `weave status` shows a warning. The methods are not reentrant, so `HostNetwork` calls them
- * through its queue.
+ * `weave status` shows a warning.
  * Source: spec/weave-net-2/host-network.md 6, 7; nft(8).
  */
 
 import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import { errorText } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.ts';
 import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { sh } from '../../lib/core/shell.ts';
 import type { IptablesLegacyFilter } from '../../lib/sys/iptables-legacy-filter.ts';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.ts';
-import type { LinkState } from '../linux/link-state.ts';
 import { FIREWALL_LOCKED } from '../problems.ts';
+import { ALL_TABLES } from './layout.ts';
 import {
   type AcceptRuleConfig,
   chainDropsByDefault,
@@ -32,7 +33,6 @@ import {
   getAcceptChainRef,
   isJumpRuleCorrectlyPlaced,
   isThirdPartySnatChain,
-  listDnsClientInterfaces,
   needsAcceptRules,
   renderAcceptRulesScript,
   renderRuleDeletionScript,
@@ -40,16 +40,17 @@ import {
   type ThirdPartyNftChain,
   toThirdPartyChainRef,
 } from './third-party-chain-rules.ts';
+import { findUnknownTables } from './unknown-tables.ts';
 
 /**
  * Maximum number of other programs' chains to add accept rules to. A typical host has only a few.
  */
 const MAX_CHAINS = 32;
+/** When to try a chain again that is locked, or that has failed for another reason. */
+const RETRY_MS = { locked: 60_000, failed: 5000 };
 
 export class ThirdPartyChainManager {
   readonly #bridge: string;
-  /** The port on which the DNS server listens, or null if DNS is disabled. */
-  dnsPort: number | null;
   readonly #context: HostNetworkContext;
   /**
    * The accept rules that were installed for each third-party chain. `text` is the configuration as
@@ -59,47 +60,49 @@ export class ThirdPartyChainManager {
     string,
     { readonly text: string; readonly fingerprint: string }
   >();
-  #hasNat = false;
-  #iptablesLegacyFilter: IptablesLegacyFilter | null = null;
+  readonly #hasNat = new OwnedFact(false);
+  /** The iptables-legacy filter table, or null if there is none, or why it cannot be read. */
+  readonly #iptablesLegacy = new OwnedFact<IptablesLegacyFilter | string | null>(null);
+  readonly #retryMs = new OwnedFact(Infinity);
   /**
    * Whether any firewall input chain has had a default-drop policy since the router started. Null
    * until the chains have been checked for the first time.
    */
-  #wasInputClosed: boolean | null = null;
+  readonly #wasInputClosed = new OwnedFact<boolean | null>(null);
   /** The problems that the last `apply` call found. */
   #problems: readonly Problem[] = [];
+  #hasUnknownTables = false;
 
   constructor(context: HostNetworkContext) {
     this.#bridge = context.config.bridge;
-    this.dnsPort = context.config.dns?.listen.port ?? null;
     this.#context = context;
     context.env.health.watch(() => this.#problems);
+    // Look again for each report, so that the warning ends as soon as the table is deleted.
+    context.env.health.watch(() =>
+      this.#hasUnknownTables
+        ? findUnknownTables(context.nft.listChains(context.netns.host), ALL_TABLES)
+        : null,
+    );
+    this.readIptablesLegacy();
+  }
+
+  /** Makes the calling plan run again when `apply` may have something to do. */
+  dependOnChains(): void {
+    const { monitor, env } = this.#context;
+    monitor.changeCount('ruleset');
+    void this.#iptablesLegacy.value;
+    hasPassed(env.clock, env.clock.nowMs() + this.#retryMs.value);
   }
 
   /**
    * Adds accept rules for overlay traffic to every chain that drops by default.
-   * @param networks The exposed IPv4 and IPv6 networks.
-   * @param links The host's links, used to find Docker's bridges.
    * @returns Whether any rules were changed.
    */
-  async apply(
-    networks: readonly string[],
-    links: readonly LinkState[],
-    { offeredLans, unmasqueraded = [] }: AcceptRuleConfig['lans'],
-  ): Promise<boolean> {
+  async apply(wanted: AcceptRuleConfig): Promise<boolean> {
     const { config, nft, netns } = this.#context;
     let repaired = false;
-    const wanted = {
-      bridge: this.#bridge,
-      dnsPort: this.dnsPort,
-      networks,
-      lans: { offeredLans, unmasqueraded },
-      bridgeMac: links.find(({ name }) => name === this.#bridge)?.mac ?? '',
-      dnsInterfaces: listDnsClientInterfaces(links, config),
-      hasNodeVeth: config.kubernetes?.isSecondNetwork === false,
-    };
     const listed = nft.listChains(netns.host);
-    this.#hasNat = listed.some(isThirdPartySnatChain);
+    this.#hasUnknownTables = findUnknownTables(listed, ALL_TABLES).length > 0;
     const chains = managedChains(listed);
     // Keep Weave Net 2's network policy rules until this router's policy table exists, because the
     // old rules still protect running pods.
@@ -131,14 +134,24 @@ export class ThirdPartyChainManager {
         const text = `failed to update nftables chain "${chain.key}": ${errorText(error)}`;
         if (!isNeeded || !/not permitted/.test(text))
           refused.push(OPERATION_FAILED.create(`firewall/other chain/${chain.key}`, text));
-        else if (!this.#isTrusted(chain, networks))
+        else if (!this.#isTrusted(chain, wanted.networks))
           refused.push(this.#explainRefusal(chain, error));
       }
     }
-    this.#iptablesLegacyFilter = this.#readIptablesLegacy(refused);
-    if (this.#iptablesLegacyFilter?.dropsInput === true) isInputClosed = true;
-    this.#wasInputClosed = this.#wasInputClosed === true || isInputClosed;
-    this.#problems = [...this.#findIptablesLegacyDrops(arePoliciesReplaced), ...refused];
+    const hasFailure = refused.some(({ code }) => code === OPERATION_FAILED.code);
+    this.#retryMs.value =
+      refused.length === 0 ? Infinity : RETRY_MS[hasFailure ? 'failed' : 'locked'];
+    const legacy = this.#iptablesLegacy.value;
+    const filter = typeof legacy === 'string' ? null : legacy;
+    if (typeof legacy === 'string') {
+      const text = `failed to read iptables-legacy rules, which may drop workload traffic: ${legacy}`;
+      refused.push(OPERATION_FAILED.create('firewall/iptables-legacy', text));
+    }
+    this.#hasNat.value = filter !== null || listed.some(isThirdPartySnatChain);
+    this.#wasInputClosed.value ||= isInputClosed || filter?.dropsInput === true;
+    const drops =
+      filter && this.#findIptablesLegacyDrops(filter, wanted.dnsPort, arePoliciesReplaced);
+    this.#problems = [...(drops ?? []), ...refused];
     return repaired;
   }
 
@@ -148,12 +161,12 @@ export class ThirdPartyChainManager {
    * firewalls often accept only tracked connections.
    */
   get isInputOpen(): boolean {
-    return this.#wasInputClosed === false;
+    return this.#wasInputClosed.value === false;
   }
 
   /** Whether another program's rules may apply source NAT. */
   get hasNat(): boolean {
-    return this.#hasNat || this.#iptablesLegacyFilter !== null;
+    return this.#hasNat.value;
   }
 
   /** Returns whether firewalld is already configured to accept workload traffic in this chain. */
@@ -199,16 +212,15 @@ export class ThirdPartyChainManager {
 
   /**
    * Reads the iptables-legacy filter table, which `nft` can neither list nor modify. Docker sets
-   * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04.
+   * its `FORWARD` policy to drop on hosts that use legacy iptables, such as Ubuntu 20.04. Call this
+   * every few seconds, because the kernel does not announce changes to that table.
    */
-  #readIptablesLegacy(warnings: Problem[]): IptablesLegacyFilter | null {
+  readIptablesLegacy(): void {
     const { netns } = this.#context;
     try {
-      return netns.readIptablesLegacyFilter(netns.host);
+      this.#iptablesLegacy.value = netns.readIptablesLegacyFilter(netns.host);
     } catch (error) {
-      const text = `failed to read iptables-legacy rules, which may drop workload traffic: ${errorText(error)}`;
-      warnings.push(OPERATION_FAILED.create('firewall/iptables-legacy', text));
-      return null;
+      this.#iptablesLegacy.value = errorText(error);
     }
   }
 
@@ -216,9 +228,11 @@ export class ThirdPartyChainManager {
    * Returns warnings about iptables-legacy rules that drop workload traffic, with the commands that
    * fix them.
    */
-  #findIptablesLegacyDrops(arePoliciesReplaced: boolean): Problem[] {
-    const filter = this.#iptablesLegacyFilter;
-    if (filter === null) return [];
+  #findIptablesLegacyDrops(
+    filter: IptablesLegacyFilter,
+    port: number | null,
+    arePoliciesReplaced: boolean,
+  ): Problem[] {
     const bridge = this.#bridge;
     const describe = (subject: string, what: string, fix: Fix): Problem =>
       FIREWALL_LOCKED.create(
@@ -238,7 +252,6 @@ export class ThirdPartyChainManager {
         describe('Weave Net 2', 'rules left by Weave Net 2 drop traffic to new workloads', fix),
       ];
     }
-    const port = this.dnsPort;
     const isOpen = filter.allowedUdpPorts.some(
       ({ inputInterface, first, last }) =>
         (inputInterface === '' || inputInterface === bridge) &&

@@ -31,6 +31,7 @@ import {
 import { monitorOf, type NetnsHandle, runInsideNetns, withNetlink } from './netns-manager.ts';
 import { readSiteTunnels, readTunnelRoutes } from './other-tunnels.ts';
 import { syncOverlayRoutes } from './overlay-routes.ts';
+import { changeMainRoute } from './policy-routing.ts';
 import { UnderlayRouteManager, type UnderlayRoutingPlan } from './underlay-routes.ts';
 
 /**
@@ -125,15 +126,11 @@ function applyChange(netlink: RouteNetlink, change: NetworkConfigChange): void {
         netlink.setBridgeNetfilter(index, change.filtersPackets);
       if (change.snoopsMulticast) netlink.enableMulticastSnooping(index);
     } else if ('setLink' in change) setLink(netlink, change.setLink, change);
-    else {
-      const interfaceIndex = netlink.link(change.dev).index;
-      if ('addRoute' in change)
-        netlink.addRoute({ ...change, destination: change.addRoute, interfaceIndex });
-      else if ('deleteRoute' in change)
-        netlink.deleteRoute({ ...change, destination: change.deleteRoute, interfaceIndex });
-      else if ('addAddress' in change) netlink.addAddress(interfaceIndex, change.addAddress);
-      else netlink.deleteAddress(interfaceIndex, change.deleteAddress);
-    }
+    else if ('addAddress' in change)
+      netlink.addAddress(netlink.link(change.dev).index, change.addAddress);
+    else if ('deleteAddress' in change)
+      netlink.deleteAddress(netlink.link(change.dev).index, change.deleteAddress);
+    else changeMainRoute(netlink, change);
   } catch (error) {
     throw ipError(nameOf(change), error);
   }

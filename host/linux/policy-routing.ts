@@ -1,6 +1,6 @@
 /**
- * Installs, lists and removes all of the router's policy routing rules and routing tables. The
- * code for each purpose describes what it wants as a `PolicyRoutingSpec`.
+ * Installs, lists and removes all of the router's routes and policy routing rules. The code for
+ * each purpose describes what it wants as a `PolicyRoutingSpec`.
  *
  * All functions throw a `SysError` if a netlink request fails.
  */
@@ -35,6 +35,7 @@ import {
   RT_TABLE_MAIN,
 } from '../../lib/sys/netlink/route-messages.ts';
 import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import type { NetworkConfigChange } from './link-state.ts';
 import { type NetnsHandle, withNetlink } from './netns-manager.ts';
 import { EARLY_PRIORITIES, hasEarlyPriority, planEarlyRules } from './rule-order.ts';
 
@@ -130,6 +131,16 @@ export const removePolicyRouting = (
       )
       .includes(true),
   );
+
+/** Adds or deletes one route in a workload's main table, which the workload may change later. */
+export function changeMainRoute(
+  netlink: RouteNetlink,
+  change: Extract<NetworkConfigChange, { readonly gateway: unknown }>,
+): void {
+  const hop = { gateway: change.gateway, interfaceIndex: netlink.link(change.dev).index };
+  if ('addRoute' in change) netlink.addRoute({ ...hop, destination: change.addRoute });
+  else netlink.deleteRoute({ ...hop, destination: change.deleteRoute });
+}
 
 /** Returns human-readable descriptions of all installed rules and routes. */
 export const describePolicyRouting = (netns: NetnsHandle): string[] =>

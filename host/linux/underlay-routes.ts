@@ -71,8 +71,8 @@ export interface UnderlayRoutingPlan {
   readonly meshPort: number;
   /** The destination ports that this router uses to connect to other hosts. */
   readonly peerPorts: readonly number[];
-  /** The peers that this router has dialled on a port other than the default. */
-  readonly peerEndpoints?: readonly Endpoint[];
+  /** Returns the peers on a port other than the default, which matter only with an exit node. */
+  listPeerEndpoints?(): readonly Endpoint[];
 }
 
 /**
@@ -232,12 +232,13 @@ export function listMeshSourcePorts(meshPort: number): readonly [PortRange, ...P
  */
 function dialledDestinations(
   family: Family,
-  { meshPort, peerPorts, peerEndpoints = [] }: UnderlayRoutingPlan,
+  plan: UnderlayRoutingPlan,
   usesExitNode: boolean,
 ): Partial<RoutingRule>[] {
+  const { meshPort, peerPorts } = plan;
   const toPort = (port: number) => ({ destinationPorts: { first: port, last: port } });
   if (usesExitNode) {
-    const peers = peerEndpoints
+    const peers = (plan.listPeerEndpoints?.() ?? [])
       .filter(({ ip }) => ipFamily(ip) === family)
       .map(({ ip, port }) => ({
         destination: toHostCidr(ip),

@@ -1,9 +1,22 @@
 /** What a feature gives the reconciler. features/README.md has an example. */
+
+import type { Pace } from '../../lib/core/io/follower.ts';
+import type { Cidr } from '../../lib/core/ip.ts';
 import type { NftSetElementUpdate, NftTableName } from '../../lib/core/nftables-types.ts';
-import type { BootProtection } from '../boot/boot-rules.ts';
 import type { FlushGuardRule } from '../firewall/flush-guard.ts';
 import type { NftTableSpec } from '../firewall/nft-table-spec.ts';
 import type { PolicyRoutingSpec } from '../linux/policy-routing.ts';
+
+/** What one feature needs to have closed at boot (../boot/boot-rules.ts). */
+export interface BootProtection {
+  /** The destinations whose packets may leave only through the overlay bridge. */
+  readonly networks?: readonly Cidr[];
+  /** For each family, the ports that lead to other hosts, such as `tcp dport 80`. */
+  readonly published?: readonly {
+    readonly ports: readonly string[];
+    readonly nonClients: readonly Cidr[];
+  }[];
+}
 
 /** Everything that a feature wants in the kernel. What it leaves out is removed. */
 export interface KernelPlan {
@@ -50,6 +63,8 @@ export interface Planner<Plan extends KernelPlan> {
   readonly protectsAtBoot?: boolean;
   /** Whether some kernels reject every plan. No request then waits, until one has been accepted. */
   readonly isOptional?: boolean;
+  /** Makes the plan background work. No request waits, and a single failure is not reported. */
+  readonly pace?: Pace;
   /**
    * A pure function of facts (lib/core/facts.ts), which runs again when one of them changes. Null
    * leaves the kernel as it is.

@@ -10,20 +10,23 @@ import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.t
 import { Follower } from '../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
-import { PROTECTION_FAILED } from '../../lib/core/problems.ts';
-import type { BootProtector } from '../boot/boot-protector.ts';
-import type { BootProtection } from '../boot/boot-rules.ts';
+import { OPERATION_FAILED, PROTECTION_FAILED } from '../../lib/core/problems.ts';
 import type { FlushGuard } from '../firewall/flush-guard.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
 import { removePolicyRouting, syncPolicyRouting } from '../linux/policy-routing.ts';
-import type { HostRouteManager } from '../routes/host-route-manager.ts';
-import { type KernelPlan, lastAppliedPlan, type Planner, type PlanState } from './kernel-plan.ts';
+import {
+  type BootProtection,
+  type KernelPlan,
+  lastAppliedPlan,
+  type Planner,
+  type PlanState,
+} from './kernel-plan.ts';
 import { TableWriter, type TableWriterDeps } from './table-writer.ts';
 
 export interface ReconcilerDeps extends TableWriterDeps {
   readonly flushGuard: Pick<FlushGuard, 'update' | 'setRules'>;
-  readonly routes: Pick<HostRouteManager, 'check'>;
-  readonly bootProtector: Pick<BootProtector, 'register'>;
+  readonly routes: { check(): void };
+  readonly bootProtector: { register(feature: string): (protection: BootProtection) => void };
 }
 
 /**
@@ -67,6 +70,7 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
       () => {
         if (this.holdsRequests) noteChange(this);
       },
+      planner.pace,
     );
     this.#stopReporting = deps.env.health.watch(() => this.problem);
   }
@@ -88,6 +92,7 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   }
 
   get holdsRequests(): boolean {
+    if (this.#planner.pace !== undefined) return false;
     return !this.#planner.isOptional || untracked(() => lastAppliedPlan(this.state)) !== null;
   }
 
@@ -100,7 +105,8 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
     const { state } = this;
     if (state.kind !== 'failed') return null;
     const text = `failed to install ${this.#planner.what}: ${errorText(state.error)}`;
-    return PROTECTION_FAILED.create(this.name, text);
+    if (this.#planner.pace === undefined) return PROTECTION_FAILED.create(this.name, text);
+    return this.#follower.failure?.count === 1 ? null : OPERATION_FAILED.create(this.name, text);
   }
 
   /**

@@ -16,6 +16,9 @@ type AnyPlan = Pick<
 /** One plan's outcome can change another. The limit ends the wait while changes keep coming. */
 const MAX_ROUNDS = 4;
 
+/** The scope of the host's own plans, which end with the reconciler. */
+export const UNTIL_STOPPED: Pick<Scope, 'add'> = { add: () => {} };
+
 export class Reconciler {
   /** Blocks traffic after a flush, until every plan's tables have been restored. */
   readonly flushGuard: FlushGuard;

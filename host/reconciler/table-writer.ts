@@ -25,6 +25,16 @@ export interface TableWriterDeps extends HostDeps {
   readonly flushGuard: Pick<FlushGuard, 'update'>;
 }
 
+/**
+ * Applies a script to tables that no plan maintains: those of probes and of the boot, and those
+ * that are being removed.
+ * @throws {WeaveError} `nft-failed` if the kernel rejects it.
+ */
+export const writeTablesOnce = (
+  { nft, netns }: Pick<HostDeps, 'nft' | 'netns'>,
+  script: string,
+): Promise<void> => nft.apply(netns.host, script);
+
 type Owner<Plan extends KernelPlan> = Pick<Planner<Plan>, 'name' | 'tables' | 'diffElements'>;
 
 export class TableWriter<Plan extends KernelPlan> implements GuardedTables {

@@ -2,8 +2,9 @@
 
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
-import { announce, dependOn } from '../../lib/core/facts.ts';
-import type { WatchedOperation } from '../../lib/core/health-tracker.ts';
+import { errorText } from '../../lib/core/errors.ts';
+import { announce, dependOn, derive, type Fact, OwnedFact } from '../../lib/core/facts.ts';
+import { Follower } from '../../lib/core/io/follower.ts';
 import {
   type Cidr,
   cidrContains,
@@ -18,7 +19,7 @@ import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { sh } from '../../lib/core/shell.ts';
-import type { HostFacts } from '../facts.ts';
+import { listServedNetworks, type RoutedLanSubnets } from '../firewall/ruleset-input.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { isDefaultRoute, type RouteState } from '../linux/link-state.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
@@ -48,6 +49,13 @@ const MAX_PEER_PORTS = 16;
 const MAX_PEER_ENDPOINTS = 256;
 /** The kernel rejects a routing rule for this port. */
 const UNMATCHABLE_PORT = 65_535;
+/** A routing daemon, or a program that deletes the rules, may cause changes all the time. */
+const PACE = { delayMs: 0, intervalMs: 1000 };
+
+interface RouteFacts {
+  readonly neighbours: Fact<readonly Ip[]>;
+  readonly lans: Fact<RoutedLanSubnets>;
+}
 
 export class HostRouteManager {
   readonly #bridge: string;
@@ -55,31 +63,34 @@ export class HostRouteManager {
   readonly #context: HostNetworkContext;
   #hasTooManyRoutes = false;
   #isStopped = false;
-  readonly #facts: HostFacts;
-  #servedNetworks: readonly Cidr[] = [];
-  /** The routes and rules that diverted overlay traffic at the last `check`. */
+  readonly #facts: RouteFacts;
+  /** This host's other addresses that `weave route add` has opened to the overlay. */
+  readonly #servedNetworks = derive(() => listServedNetworks(this.#facts.lans.value));
+  /** The routes and rules that diverted overlay traffic at the last check. */
   #conflicts: readonly Problem[] = [];
-  readonly #update: WatchedOperation;
+  /** Null until the first `check`, because the previous run's rules must stay until then. */
+  #follower: Follower | null = null;
+  readonly #isInForce = new OwnedFact(false);
   /** The remote ports on which this router connects to its peers. Holds at most MAX_PEER_PORTS. */
-  #peerPorts: readonly number[] = [];
+  readonly #peerPorts = new OwnedFact<readonly number[]>([]);
   /** The endpoints that `handleDial` has recorded most recently. */
   readonly #peerEndpoints = new LRUCache<string, Endpoint>({ max: MAX_PEER_ENDPOINTS });
-  /** Called before the router dials an endpoint that was not in `peerEndpoints`. */
-  onNewPeerEndpoint: () => void = () => {};
 
-  constructor(context: HostNetworkContext, exposures: ExposedAddressManager, facts: HostFacts) {
+  constructor(context: HostNetworkContext, exposures: ExposedAddressManager, facts: RouteFacts) {
     this.#facts = facts;
     this.#bridge = context.config.bridge;
     this.#exposures = exposures;
     this.#context = context;
     const { health } = context.env;
     health.watch(() => (this.#hasTooManyRoutes ? null : this.#conflicts));
-    this.#update = health.watchOperation((reason) =>
-      OPERATION_FAILED.create(
+    health.watch(() => {
+      const failure = this.#follower?.failure;
+      if (!failure) return null;
+      return OPERATION_FAILED.create(
         'routes/policy routing',
-        `failed to install routing rules (${reason}), so another route may divert overlay traffic, and this host may be unreachable for its peers`,
-      ),
-    );
+        `failed to install routing rules (${errorText(failure.error)}), so another route may divert overlay traffic, and this host may be unreachable for its peers`,
+      );
+    });
   }
 
   get neighbours(): readonly Ip[] {
@@ -88,16 +99,10 @@ export class HostRouteManager {
 
   /** Sets the remote ports used to dial peers, and updates the routing rules if they changed. */
   setPeerPorts(ports: readonly number[]): void {
-    const before = `${this.#peerPorts}`;
+    const before = this.#peerPorts.value;
     const matchable = ports.filter((port) => port !== UNMATCHABLE_PORT);
-    this.#peerPorts = [...new Set(matchable)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
-    if (`${this.#peerPorts}` !== before) this.check();
-  }
-
-  /** Records which of this host's other addresses `weave route add` has opened to the overlay. */
-  setServedNetworks(networks: readonly Cidr[]): void {
-    this.#servedNetworks = networks;
-    this.repair();
+    this.#peerPorts.value = [...new Set(matchable)].sort((a, b) => a - b).slice(0, MAX_PEER_PORTS);
+    if (this.#peerPorts.value !== before) this.check();
   }
 
   /** The peers that the router has dialled on a port other than the default, in a stable order. */
@@ -108,7 +113,7 @@ export class HostRouteManager {
       .map(([, endpoint]) => endpoint);
   }
 
-  /** Records that the router is about to dial a peer. */
+  /** Records that the router is about to dial a peer, and installs any rule that this needs. */
   handleDial(endpoint: Endpoint): void {
     if (endpoint.port === DEFAULT_MESH_PORT || endpoint.port === UNMATCHABLE_PORT) return;
     const key = formatEndpoint(endpoint);
@@ -116,7 +121,7 @@ export class HostRouteManager {
     this.#peerEndpoints.set(key, endpoint);
     if (isKnown) return;
     announce(this.#peerEndpoints);
-    this.onNewPeerEndpoint();
+    this.#follower?.catchUp();
   }
 
   /**
@@ -135,30 +140,41 @@ export class HostRouteManager {
     return bridge && buildContainerRoutes(bridge.index, source, destinations);
   }
 
-  /** Whether the last attempt to install the routing rules has failed. */
-  get hasFailed(): boolean {
-    return this.#update.hasFailed();
+  /** Whether the last attempt to install the routing rules has succeeded. It is a fact. */
+  get isInForce(): boolean {
+    return this.#isInForce.value;
   }
 
   /** Ends the checks, so that a late route change cannot reinstall rules during `weave reset`. */
   stop(): void {
     this.#isStopped = true;
+    void this.#follower?.stop();
   }
 
   /**
-   * Checks for conflicts and updates the routing rules. Call this whenever the host's addresses or
-   * routes change. A failure is reported instead of thrown.
+   * Updates the routing rules and looks for conflicts now, for a caller that cannot wait. From the
+   * first call on, this also happens after each change. A failure is reported instead of thrown.
    */
   check(): void {
-    if (this.#isStopped || this.#hasTooManyRoutes) return;
-    this.#update.attempt(() => this.#syncAll());
+    if (this.#isStopped) return;
+    this.#follower ??= new Follower(
+      () => this.#sync(),
+      () => {},
+      PACE,
+    );
+    this.#context.monitor.announceChanges();
+    this.#follower.catchUp();
   }
 
-  /** Restores the overlay's rules, and repeats a check that failed. Call this every few seconds. */
-  repair(): void {
-    if (this.#isStopped) return;
-    if (this.#update.hasFailed() && !this.#hasTooManyRoutes) this.check();
-    else this.#update.attempt(() => this.#syncOverlayRoutes(false));
+  #sync(): void {
+    try {
+      if (this.#hasTooManyRoutes) this.#syncOverlayRoutes(false);
+      else this.#syncAll();
+    } catch (error) {
+      this.#isInForce.value = false;
+      throw error;
+    }
+    this.#isInForce.value = true;
   }
 
   #syncAll(): void {
@@ -166,7 +182,7 @@ export class HostRouteManager {
     const all = this.#routes();
     const foreign = this.#nonOverlayRoutes(all);
     this.#hasTooManyRoutes = foreign.length > MAX_ROUTES;
-    const exposed = this.exposedCidrs();
+    const exposed = this.#assignedCidrs();
     this.#restore(exposed, all);
     withNetlink(netns.host, moveEarlyRules);
     try {
@@ -221,8 +237,8 @@ export class HostRouteManager {
       bridge: this.#bridge,
       overlayNetworks: exposed,
       meshPort: this.#context.config.port,
-      peerPorts: this.#peerPorts,
-      peerEndpoints: this.peerEndpoints,
+      peerPorts: this.#peerPorts.value,
+      listPeerEndpoints: () => this.peerEndpoints,
     });
   }
 
@@ -231,8 +247,8 @@ export class HostRouteManager {
     const { ip, netns, config } = this.#context;
     const plan = {
       bridge: this.#bridge,
-      addresses: this.exposedCidrs(),
-      servedNetworks: this.#servedNetworks,
+      addresses: this.#assignedCidrs(),
+      servedNetworks: this.#servedNetworks.value,
       meshPort: config.port,
       // After `weave expose`, the host may be routing traffic for workloads, and would mistake them
       // for external clients.
@@ -318,6 +334,12 @@ export class HostRouteManager {
   /** Returns this host's overlay addresses, including the derived IPv6 ones. */
   exposedCidrs(): readonly Cidr[] {
     return this.#context.ipv6Mapping.withDerived(this.#exposures.cidrs());
+  }
+
+  /** Like `exposedCidrs`, without an address that still waits for its firewall rules. */
+  #assignedCidrs(): readonly Cidr[] {
+    const cidrs = this.#exposures.listAssigned().map(({ cidr }) => parseInterfaceCidr(cidr));
+    return this.#context.ipv6Mapping.withDerived(cidrs);
   }
 
   #routes(): readonly RouteState[] {

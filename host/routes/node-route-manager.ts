@@ -1,5 +1,5 @@
 /**
- * Maintains the routes that lead pods to other Kubernetes nodes through the overlay, and the node
+ * Plans the routes that lead pods to other Kubernetes nodes through the overlay, and the node
  * veth. They apply only to the packets that ../firewall/node-traffic-rules.ts has marked:
  *
  *    mark `detour`, from the bridge   NODE_DETOUR   the node veth
@@ -12,6 +12,7 @@ import {
   NODE_DETOUR_ROUTING_TABLE,
   NODE_ROUTING_TABLE,
 } from '../../lib/api/host-resource-names.ts';
+import { type Fact, OwnedFact } from '../../lib/core/facts.ts';
 import {
   type Cidr,
   cidrContains,
@@ -25,15 +26,18 @@ import {
   toHostCidr,
 } from '../../lib/core/ip.ts';
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.ts';
-import type { NetlinkLink, RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
+import type { RouteNetlink } from '../../lib/sys/netlink/rtnetlink.ts';
 import { NODE_MARKS } from '../firewall/layout.ts';
 import type { RoutedNodes } from '../firewall/node-traffic-rules.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { NODE_VETH } from '../linux/interface-names.ts';
+import type { LinkState } from '../linux/link-state.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
 import { isVpnTunnel, readTunnelRoutes } from '../linux/other-tunnels.ts';
-import { createRoutingRule, syncPolicyRouting } from '../linux/policy-routing.ts';
+import { createRoutingRule } from '../linux/policy-routing.ts';
 import { EARLY_PRIORITIES } from '../linux/rule-order.ts';
+import type { KernelPlan } from '../reconciler/kernel-plan.ts';
+import { type Reconciler, UNTIL_STOPPED } from '../reconciler/reconciler.ts';
 
 export interface NodeRoute {
   readonly address: Ip;
@@ -55,98 +59,114 @@ const VETH_MAC = '02:57:4e:4e:4f:44';
  */
 const VETH_ADDRESS = parseCidr('127.87.78.1/32');
 
-export class NodeRouteManager {
-  readonly #context: HostNetworkContext;
-  #plan: NodeRoutingPlan | null = null;
-  #addresses: RoutedNodes = { sources: [], destinations: [], tunnelled: [] };
+interface NodeKernelPlan extends KernelPlan {
+  /** The addresses that the firewall must know, or null if the routes stay as they are. */
+  readonly nodes: RoutedNodes | null;
+}
 
-  constructor(context: HostNetworkContext) {
-    this.#context = context;
-  }
+export interface NodeRouting {
+  /** The addresses whose routes are in force. */
+  readonly nodes: Fact<RoutedNodes>;
+  /** @throws {SysError} If the kernel rejects the routes for the current facts. */
+  settle(): Promise<void>;
+}
 
-  /** The addresses that are in force. The firewall must be applied after they have changed. */
-  get addresses(): RoutedNodes {
-    return this.#addresses;
-  }
+/** @param readPlan Calls `planNodeRouting`, or returns null to keep the previous run's routes. */
+export function addNodeRouting(
+  context: HostNetworkContext,
+  reconciler: Reconciler,
+  readPlan: () => NodeKernelPlan | null,
+): NodeRouting {
+  const nodes = new OwnedFact(readRoutedNodes(context));
+  const plan = reconciler.add(UNTIL_STOPPED, {
+    name: 'routes/nodes',
+    what: "the routes for pods' traffic to the other nodes",
+    routing: 'nodes',
+    plan: readPlan,
+    onApplied(applied) {
+      withNetlink(context.netns.host, (netlink) => setUpNodeVeth(netlink, context.config.bridge));
+      if (applied.nodes !== null) nodes.value = applied.nodes;
+    },
+  });
+  // The first plan may only create the veth.
+  return { nodes, settle: () => plan.commit().then(() => plan.commit()) };
+}
 
-  /** Reads the addresses from the previous run's routes, which stay until there is a plan. */
-  adopt(): void {
-    const read = (table: number): KernelRouteEntry[] =>
-      withNetlink(this.#context.netns.host, (netlink) =>
-        FAMILIES.flatMap((family) => netlink.routes(family, table)),
-      );
+/** Reads the addresses from the previous run's routes, which stay until there is a plan. */
+export const readRoutedNodes = (context: HostNetworkContext): RoutedNodes =>
+  withNetlink(context.netns.host, (netlink) => {
+    const read = (table: number) => FAMILIES.flatMap((family) => netlink.routes(family, table));
     const destinations = read(NODE_ROUTING_TABLE)
       .filter(({ gateway, interfaceIndex }) => gateway !== null || interfaceIndex === 0)
       .map(({ destination }) => destination.address);
-    this.#addresses = {
+    return {
       sources: [...new Set(read(NODE_DETOUR_ROUTING_TABLE).flatMap(({ source }) => source ?? []))],
       destinations,
-      tunnelled: this.#findTunnelled(destinations),
+      tunnelled: findTunnelled(context, destinations),
     };
-  }
+  });
 
-  /** Returns the addresses to which another VPN has a route other than its default route. */
-  #findTunnelled(addresses: readonly Ip[]): NonNullable<RoutedNodes['tunnelled']> {
-    const { netns, monitor } = this.#context;
-    const { links } = monitor.interfaces();
-    const routes = withNetlink(netns.host, (netlink) => readTunnelRoutes(netlink, links));
-    return addresses.flatMap((address) => {
-      const covering = routes.filter(({ destination }) => cidrContains(destination, address));
-      const devices = new Set(covering.map(({ device }) => device));
-      return [...devices].map((device) => ({ address, device }));
-    });
-  }
+/** Returns the addresses to which another VPN has a route other than its default route. */
+function findTunnelled({ netns, monitor }: HostNetworkContext, addresses: readonly Ip[]) {
+  const { links } = monitor.interfaces('paths');
+  const routes = withNetlink(netns.host, (netlink) => readTunnelRoutes(netlink, links));
+  return addresses.flatMap((address) => {
+    const covering = routes.filter(({ destination }) => cidrContains(destination, address));
+    const devices = new Set(covering.map(({ device }) => device));
+    return [...devices].map((device) => ({ address, device }));
+  });
+}
 
-  /**
-   * Installs a plan, or restores the last one. Idempotent.
-   * @param exposed This host's overlay addresses, in both families.
-   * @throws {SysError} If a netlink request fails.
-   */
-  sync(exposed: readonly Cidr[], plan = this.#plan): void {
-    if (plan === null) return;
-    this.#plan = plan;
-    const { config, netns, sysctl, monitor } = this.#context;
-    const tunnels = monitor.interfaces().links.filter(isVpnTunnel);
-    const veth = withNetlink(netns.host, (netlink) => setUpVeth(netlink, config.bridge));
-    sysctl.writeAll(netns.host, buildSysctls(config.bridge, exposed));
-    withNetlink(netns.host, (netlink) => {
-      const bridge = netlink.link(config.bridge);
-      // The kernel rejects a route over an interface that is down, or with a missing source.
-      if (!bridge.isUp) return;
-      const assigned = netlink.addresses();
-      const local = new Set(assigned.map(({ address }) => address));
-      const subnets = exposed.filter(({ address }) => local.has(address)).map(networkOf);
-      // Tailscale drops a packet that has one of its addresses and arrives on another interface.
-      const usableSources = assigned.filter(
-        ({ interfaceIndex }) => !tunnels.some(({ index }) => index === interfaceIndex),
-      );
-      const sources = plan.sources.filter((ip) =>
-        usableSources.some(({ address }) => address === ip),
-      );
-      const usable = plan.routes.flatMap((route) => makeUsable(route, subnets, local));
-      const routes = buildTables({ routes: usable, sources }, subnets, bridge, veth);
-      const families = FAMILIES.filter((family) =>
-        subnets.some(({ address }) => ipFamily(address) === family),
-      );
-      const priority = EARLY_PRIORITIES.nodes;
-      const rules = families.flatMap((family) => [
-        createRoutingRule(family, {
-          priority,
-          table: NODE_DETOUR_ROUTING_TABLE,
-          mark: NODE_MARKS.detour,
-          inputInterface: config.bridge,
-        }),
-        createRoutingRule(family, {
-          priority: priority + 1,
-          table: NODE_ROUTING_TABLE,
-          mark: NODE_MARKS.direct,
-        }),
-      ]);
-      syncPolicyRouting(netlink, { purpose: 'nodes', families: FAMILIES, routes, rules });
-      const destinations = usable.map(({ address }) => address);
-      this.#addresses = { sources, destinations, tunnelled: this.#findTunnelled(destinations) };
-    });
-  }
+/**
+ * A function of facts. The plan has no routes until `setUpNodeVeth` has been called.
+ * @param exposed This host's overlay addresses, in both families.
+ */
+export function planNodeRouting(
+  context: HostNetworkContext,
+  links: readonly LinkState[],
+  exposed: readonly Cidr[],
+  plan: NodeRoutingPlan,
+): NodeKernelPlan {
+  const { config, monitor } = context;
+  const sysctls = buildSysctls(config.bridge, exposed);
+  const [bridge, veth] = [config.bridge, NODE_VETH.entry].map((wanted) =>
+    links.find(({ name }) => name === wanted),
+  );
+  // The kernel rejects a route over an interface that is down, or with a missing source.
+  if (!bridge?.up || !veth?.up) return { sysctls, routing: null, nodes: null };
+  const assigned = monitor.interfaces('paths').addresses;
+  const local = new Set(assigned.map(({ address }) => address));
+  const subnets = exposed.filter(({ address }) => local.has(address)).map(networkOf);
+  // Tailscale drops a packet that has one of its addresses and arrives on another interface.
+  const tunnels = links.filter(isVpnTunnel);
+  const usableSources = assigned.filter(
+    ({ interfaceIndex }) => !tunnels.some(({ index }) => index === interfaceIndex),
+  );
+  const sources = plan.sources.filter((ip) => usableSources.some(({ address }) => address === ip));
+  const usable = plan.routes.flatMap((route) => makeUsable(route, subnets, local));
+  const routes = buildTables({ routes: usable, sources }, subnets, bridge, veth);
+  const priority = EARLY_PRIORITIES.nodes;
+  const rules = FAMILIES.filter((family) =>
+    subnets.some(({ address }) => ipFamily(address) === family),
+  ).flatMap((family) => [
+    createRoutingRule(family, {
+      priority,
+      table: NODE_DETOUR_ROUTING_TABLE,
+      mark: NODE_MARKS.detour,
+      inputInterface: config.bridge,
+    }),
+    createRoutingRule(family, {
+      priority: priority + 1,
+      table: NODE_ROUTING_TABLE,
+      mark: NODE_MARKS.direct,
+    }),
+  ]);
+  const destinations = usable.map(({ address }) => address);
+  return {
+    sysctls,
+    routing: { purpose: 'nodes', families: FAMILIES, routes, rules },
+    nodes: { sources, destinations, tunnelled: findTunnelled(context, destinations) },
+  };
 }
 
 /**
@@ -172,8 +192,8 @@ function makeUsable(
 function buildTables(
   { routes, sources }: NodeRoutingPlan,
   subnets: readonly Cidr[],
-  bridge: NetlinkLink,
-  veth: NetlinkLink,
+  bridge: LinkState,
+  veth: LinkState,
 ): Record<number, KernelRouteEntry[]> {
   const direct = [
     ...subnets.map((destination) => ({ destination, interfaceIndex: bridge.index, gateway: null })),
@@ -183,7 +203,7 @@ function buildTables(
       gateway: via,
     })),
   ];
-  // Forwarding ignores a route's source. It is there for `adopt`.
+  // Forwarding ignores a route's source. It is there for `readRoutedNodes`.
   const detour = direct.map((route) => {
     if (route.interfaceIndex === 0) return route;
     const source = sources.find((ip) => ipFamily(ip) === ipFamily(route.destination.address));
@@ -192,9 +212,10 @@ function buildTables(
   return { [NODE_ROUTING_TABLE]: direct, [NODE_DETOUR_ROUTING_TABLE]: detour };
 }
 
-/** Creates or repairs the node veth, and returns its entry. */
-function setUpVeth(netlink: RouteNetlink, bridge: string): NetlinkLink {
-  const { mtu } = netlink.link(bridge);
+/** Creates or repairs the node veth, unless the bridge is missing. */
+export function setUpNodeVeth(netlink: RouteNetlink, bridge: string): void {
+  const mtu = netlink.findLink(bridge)?.mtu;
+  if (mtu === undefined) return;
   const { entry, exit } = NODE_VETH;
   if (netlink.findLink(entry) === null) {
     const peer = { peerName: exit, peerNetnsFd: null, peerMac: null };
@@ -208,7 +229,6 @@ function setUpVeth(netlink: RouteNetlink, bridge: string): NetlinkLink {
   const { index } = netlink.link(exit);
   if (!netlink.addresses(4).some(({ interfaceIndex }) => interfaceIndex === index))
     netlink.addAddress(index, VETH_ADDRESS);
-  return netlink.link(entry);
 }
 
 function buildSysctls(bridge: string, exposed: readonly Cidr[]): [key: string, value: string][] {

@@ -1,7 +1,8 @@
 /** Finds the overlay addresses that are in use on this host, regardless of who configured them. */
-import type { PortSecurity } from '../../host/firewall/port-security.ts';
+
 import type { HostNetwork } from '../../host/host-network.ts';
 import { isWeaveBridgePort } from '../../host/linux/interface-names.ts';
+import type { PortSecurity } from '../../host/port-security.ts';
 import {
   EXPOSED_HOST_OWNER_ID,
   type ExistingAllocation,

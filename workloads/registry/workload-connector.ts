@@ -16,7 +16,6 @@ import {
   buildMulticastSourceFilter,
   getMulticastFilterChainName,
 } from '../../host/firewall/multicast-source-filter.ts';
-import type { PortSecurity } from '../../host/firewall/port-security.ts';
 import type { PodBridgePort } from '../../host/firewall/port-security-set-elements.ts';
 import type { HostDeps } from '../../host/linux/host-deps.ts';
 import {
@@ -26,6 +25,7 @@ import {
 } from '../../host/linux/interface-names.ts';
 import type { LinkState } from '../../host/linux/link-state.ts';
 import type { NetnsHandle } from '../../host/linux/netns-manager.ts';
+import type { PortSecurity } from '../../host/port-security.ts';
 import { CNI_ATTACHMENT_ID_PREFIX } from '../../lib/api/cni-endpoint.ts';
 import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import {

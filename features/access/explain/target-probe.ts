@@ -22,6 +22,7 @@ import {
 } from '../../../host/firewall/probe-packet.ts';
 import { dropUncounted } from '../../../host/firewall/rule-syntax.ts';
 import type { Tracer } from '../../../host/linux/packet-tracer.ts';
+import { writeTablesOnce } from '../../../host/reconciler/table-writer.ts';
 import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.ts';
 import {
   DOCKER_NFT_TABLE,
@@ -173,7 +174,7 @@ export async function runTargetProbes(
   { config, hostDeps, env }: HostContext,
 ): Promise<RuleTargetProbeResult[]> {
   if (probes.length === 0) return [];
-  const { ip, nft, netns, packetTracer } = hostDeps;
+  const { ip, netns, packetTracer } = hostDeps;
   const links = ip.links(netns.host).filter(({ up }) => up);
   const bridge = links.find(({ name }) => name === config.bridge);
   const uplink = links.find(
@@ -194,7 +195,7 @@ export async function runTargetProbes(
     return readOutcome(await tracer.trace({ bytes, device: device.name }, isOver));
   };
   try {
-    await nft.apply(netns.host, renderProbeTables(probes));
+    await writeTablesOnce(hostDeps, renderProbeTables(probes));
     const results: RuleTargetProbeResult[] = [];
     await packetTracer.use(netns.host, async (tracer) => {
       for (const [at, probe] of probes.entries()) {
@@ -207,7 +208,7 @@ export async function runTargetProbes(
     const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
   } finally {
-    await nft.apply(netns.host, renderDeleteTablesScript(TABLES)).catch(() => {});
+    await writeTablesOnce(hostDeps, renderDeleteTablesScript(TABLES)).catch(() => {});
   }
 }
 

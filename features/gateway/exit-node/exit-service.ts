@@ -79,9 +79,6 @@ export class ExitNodeService {
     // file has been lost. Block Internet traffic, so that it does not leak through the uplink.
     const hasTables = state.kind === 'inherited' && state.hasTables;
     this.#isSettingLost.value = !isChosen && (hasTables || existsSync(this.#markerPath));
-    host.routes.onNewPeerEndpoint = () => {
-      if (this.#decision.value !== null && !scope.isStopping) host.routes.check();
-    };
     env.health.watch(() => this.#findBlock());
     env.health.watch(() => this.#decision.value && findStrictUplinks(hostDeps));
   }

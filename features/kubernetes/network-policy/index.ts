@@ -5,6 +5,7 @@
 import { TABLES } from '../../../host/firewall/layout.ts';
 import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import type { HostDeps } from '../../../host/linux/host-deps.ts';
+import { writeTablesOnce } from '../../../host/reconciler/table-writer.ts';
 import type { PolicyContext, PolicyService } from './policy-service.ts';
 
 export { createPolicyRoutes } from './http-routes.ts';
@@ -36,5 +37,5 @@ async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const tables = TABLES.networkPolicies.filter(({ family, name }) =>
     chains.some((chain) => chain.table === name && chain.family === FAMILY_NUMBERS[family]),
   );
-  if (tables.length > 0) await nft.apply(netns.host, renderDeleteTablesScript(tables));
+  if (tables.length > 0) await writeTablesOnce({ nft, netns }, renderDeleteTablesScript(tables));
 }

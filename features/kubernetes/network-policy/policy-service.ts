@@ -22,6 +22,7 @@ import {
 } from '../../../host/firewall/port-security-set-elements.ts';
 import type { KernelPlan, TableWrite } from '../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
+import { writeTablesOnce } from '../../../host/reconciler/table-writer.ts';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
 import { METRICS_CACHE_TTL_MS } from '../../../lib/api/transport.ts';
 import { memoise } from '../../../lib/core/caches.ts';
@@ -220,7 +221,7 @@ export class PolicyService {
       // The router isn't tracking pod bridge ports, so delete any nftables bridge table that an
       // earlier router process left. The port names in that table may now belong to other pods.
       // Ignore errors, because some kernels don't support bridge tables.
-      await hostDeps.nft.apply(hostDeps.netns.host, DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
+      await writeTablesOnce(hostDeps, DELETE_BRIDGE_TABLE_SCRIPT).catch(() => {});
     }
     this.#plan = host.reconciler.add<PolicyPlan>(scope, {
       name: 'policies',
@@ -450,7 +451,7 @@ export class PolicyService {
     const match = this.#localTrafficMatch;
     if (sysctl.read(netns.host, IPVS_SYSCTL) === null) match.value = null;
     else if (match.value === null) {
-      match.value = await nft.apply(netns.host, NFT_FIB_SUPPORT_TEST_SCRIPT).then(
+      match.value = await writeTablesOnce({ nft, netns }, NFT_FIB_SUPPORT_TEST_SCRIPT).then(
         () => 'addresses',
         () => 'sockets',
       );

@@ -5,8 +5,8 @@
 
 import * as z from 'zod';
 import type { HostFacts } from '../../../host/facts.ts';
-import type { PortSecurity } from '../../../host/firewall/port-security.ts';
 import type { PodBridgePort } from '../../../host/firewall/port-security-set-elements.ts';
+import type { PortSecurity } from '../../../host/port-security.ts';
 import { nextBackoffMs } from '../../../lib/core/backoff.ts';
 import type { Env } from '../../../lib/core/env.ts';
 import { errorText } from '../../../lib/core/errors.ts';

@@ -23,6 +23,14 @@ export interface Failure {
   readonly count: number;
 }
 
+/** Slows down the runs that no caller waits for. */
+export interface Pace {
+  /** The time from a change to its run. */
+  readonly delayMs: number;
+  /** The least time between two runs. */
+  readonly intervalMs: number;
+}
+
 const stopping = (): WeaveError => new WeaveError('stopping', 'the router is stopping');
 
 export class Follower {
@@ -31,6 +39,7 @@ export class Follower {
   /** When the oldest change that the current run includes happened, by `performance.now`. */
   changedAtMs = 0;
   readonly #function: TrackedFunction<unknown>;
+  readonly #pace: Pace;
   /** The requests that have changed a fact since the last run. They wait for its effects too. */
   readonly #requests = new RequestGroup();
   /** Since when the next run is due, and whether even unchanged facts need it. */
@@ -47,7 +56,12 @@ export class Follower {
    * Schedules the first run.
    * @param onChange Called from within each change to a fact, and so on behalf of its request.
    */
-  constructor(run: () => unknown, onChange: () => void) {
+  constructor(
+    run: () => unknown,
+    onChange: () => void,
+    pace: Pace = { delayMs: 0, intervalMs: 0 },
+  ) {
+    this.#pace = pace;
     this.#function = new TrackedFunction(run, () => {
       this.#requests.addCurrent();
       onChange();
@@ -128,7 +142,8 @@ export class Follower {
       return result;
     } finally {
       const nowMs = performance.now();
-      this.#notBeforeMs = nowMs + Math.min(PACING.factor * (nowMs - startedMs), PACING.maxMs);
+      const pauseMs = Math.min(PACING.factor * (nowMs - startedMs), PACING.maxMs);
+      this.#notBeforeMs = nowMs + Math.max(pauseMs, this.#pace.intervalMs);
     }
   }
 
@@ -147,8 +162,10 @@ export class Follower {
 
   #schedule(): void {
     if (this.#running !== null || this.#isStopped || this.#immediate !== undefined) return;
-    const delayMs = this.#waiters === null ? this.#notBeforeMs - performance.now() : 0;
     if (this.#due === null && this.#waiters === null) return;
+    const earliestMs = this.#due?.isForced === false ? this.#due.sinceMs + this.#pace.delayMs : 0;
+    const atMs = this.#waiters === null ? Math.max(this.#notBeforeMs, earliestMs) : 0;
+    const delayMs = atMs - performance.now();
     if (delayMs < 1) this.#immediate = setImmediate(() => this.catchUp());
     else this.#timer ??= setTimeout(() => this.catchUp(), delayMs).unref();
   }

@@ -5,18 +5,12 @@ import type { HealthTracker } from '../health-tracker.ts';
 import { OPERATION_FAILED } from '../problems.ts';
 import { noteChange } from './commit-barrier.ts';
 import { Follower } from './follower.ts';
-import { PeriodicTask, TICK_MS } from './periodic-task.ts';
-
-/** How often a check runs after each change. Some repairs need a second look. */
-const RUNS_PER_CHANGE = 3;
-/** The interval of the checks on an unchanged host, in case a change was not announced. */
-const SWEEP_MS = 60_000;
+import { PeriodicTask } from './periodic-task.ts';
 
 export class Scheduler {
   readonly #health: HealthTracker;
   readonly #tasks = new Set<PeriodicTask>();
   readonly #followers = new Set<Follower>();
-  #countHostChanges = (): number => Number.NaN;
 
   constructor(health: HealthTracker) {
     this.#health = health;
@@ -117,42 +111,6 @@ export class Scheduler {
       void follower.stop();
       update(false);
     };
-  }
-
-  /** Sets the source of changes for `afterHostChanges`. Without it, the host is always changing. */
-  watchHost(countChanges: () => number): void {
-    this.#countHostChanges = countChanges;
-  }
-
-  /**
-   * Like `every`, for a check of the host's network configuration. While the kernel announces no
-   * changes to it and the check succeeds, it runs only once a minute.
-   * @param isNeeded Is called instead of `run` on an unchanged host. If it returns true, `run` is
-   *   called after all.
-   */
-  afterHostChanges(
-    intervalMs: number,
-    name: string,
-    run: () => unknown,
-    isNeeded: () => boolean,
-  ): () => void {
-    let seenChangeCount = -1;
-    let runsLeft = 0;
-    let skippedMs = 0;
-    const check = async (): Promise<void> => {
-      skippedMs = 0;
-      // A check that throws stays due.
-      runsLeft = Math.max(runsLeft, 1);
-      await run();
-      runsLeft -= 1;
-    };
-    return this.every(intervalMs, name, () => {
-      const changeCount = this.#countHostChanges();
-      if (changeCount !== seenChangeCount) runsLeft = RUNS_PER_CHANGE;
-      seenChangeCount = changeCount;
-      skippedMs += Math.max(intervalMs, TICK_MS);
-      return runsLeft > 0 || skippedMs >= SWEEP_MS || isNeeded() ? check() : undefined;
-    });
   }
 
   stop(): void {

@@ -21,12 +21,12 @@ import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetli
  * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
  * - `routes`: the paths, every routing rule, and every route that the filter passes.
  * - `sysctls`: the paths, and the `forwarding` and `rp_filter` settings of every interface.
- * - `anything`: all of those, and the ruleset.
+ * - `ruleset`: every nftables table.
  *
  * Each topic is a fact (../../core/facts.ts).
  */
 export type HostTopic = (typeof TOPICS)[number];
-const TOPICS = ['interfaces', 'paths', 'routes', 'sysctls', 'anything'] as const;
+const TOPICS = ['interfaces', 'paths', 'routes', 'sysctls', 'ruleset'] as const;
 const TOPICS_BY_SUBJECT = {
   link: 'interfaces',
   address: 'interfaces',
@@ -76,7 +76,7 @@ export class HostMonitor {
     paths: 0,
     routes: 0,
     sysctls: 0,
-    anything: 0,
+    ruleset: 0,
   };
   readonly #unannounced = new Set<HostTopic>();
   readonly #unpublished = new Set<HostTopic>();
@@ -165,7 +165,7 @@ export class HostMonitor {
 
   /** Announces the changes that have happened so far, without waiting for their burst to end. */
   announceChanges(): void {
-    if (this.#sockets !== null) untracked(() => this.changeCount('anything'));
+    if (this.#sockets !== null) untracked(() => this.changeCount('ruleset'));
     const topics = [...this.#unannounced];
     this.#unannounced.clear();
     outsideRequests(() => {
@@ -177,7 +177,7 @@ export class HostMonitor {
   dispatchTableChanges(): void {
     const changes = this.#sockets?.tables.read();
     if (changes === undefined || changes?.length === 0) return;
-    this.#noteChange('anything');
+    this.#noteChange('ruleset');
     for (const listener of [...this.#tableListeners]) listener(changes);
   }
 
@@ -218,6 +218,8 @@ export class HostMonitor {
     if (events === null) this.#forgetInterfaces();
     const findLink = (index: number): NetlinkLink | undefined => this.#links?.get(index);
     for (const { subject, linkIndex, affectsPaths, routes } of events ?? []) {
+      // Every container's port brings link-local routes.
+      if (subject === 'route' && !affectsPaths) continue;
       if (routes.length > 0 && !routes.some((each) => this.routeFilter(each, findLink))) continue;
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
@@ -234,6 +236,7 @@ export class HostMonitor {
 
   #handleLostEvents(): void {
     this.#forgetInterfaces();
+    this.#noteChange('ruleset');
     for (const listener of [...this.#tableListeners]) listener(null);
   }
 
@@ -241,7 +244,7 @@ export class HostMonitor {
     if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
     if (this.#unannounced.size === 0) setTimeout(() => this.announceChanges(), BURST_MS).unref();
     const implied = topic === 'paths' ? (['routes', 'sysctls'] as const) : [];
-    for (const each of new Set([topic, ...implied, 'anything'] as const)) {
+    for (const each of [topic, ...implied]) {
       this.#unannounced.add(each);
       this.#counts[each] += 1;
       this.#unpublished.add(each);
@@ -264,6 +267,8 @@ export class HostMonitor {
       throw error;
     }
     this.#raiseCounts();
+    // What has been read so far may have changed unnoticed.
+    for (const topic of TOPICS) announce(this, topic);
     void this.#listen(this.#sockets);
   }
 

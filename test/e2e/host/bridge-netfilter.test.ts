@@ -21,7 +21,7 @@ import { testEnv } from '${projectRoot}/test/support/env.ts';
 const say = (text) => console.log(text);
 const log = { error: say, warn: say, info: say, debug: say };
 const filter = new BridgeNetfilter('weave', createHostDeps({ engines: null }, testEnv({ log })));
-const check = () => say('repaired: ' + filter.check() + ' fault: ' + filter.problem);
+const check = () => say('repaired: ' + filter.check() + ' fault: ' + filter.problem.value);
 const { execFileSync: run } = await import('node:child_process');
 check();
 run('ip', ['link', 'add', 'weave', 'type', 'bridge']);

@@ -184,7 +184,6 @@ test("a pod's veth is added back to the bridge, with its firewall rules, if it i
   await network.portSecurity.add({ name: port, mac: parseMac(pod.mac), addresses, pod: 'x/a' });
   await rig.ip('link', 'set', port, 'nomaster');
   assert.equal(await rig.pings(a, '10.2.1.2'), false);
-  assert.ok((await network.interfaceNames()).has(port), 'its addresses are not released');
   assert.equal(await network.reconcile(), true);
   assert.equal(await rig.pings(a, '10.2.1.2'), true);
   assert.equal(await network.reconcile(), false);

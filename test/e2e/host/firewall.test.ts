@@ -11,6 +11,7 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { UNTIL_STOPPED } from '../../../host/reconciler/reconciler.ts';
 import { parseIp } from '../../../lib/core/ip.ts';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
 import { withNetns } from '../../../lib/sys/netns.ts';
@@ -760,11 +761,14 @@ test('unchecked offloads are a warning only with both rules and a workload', asy
   });
   await network.setUp();
   const warns = (): boolean => rig.health.list().some(({ code }) => code === 'offloads-unchecked');
-  const rules = network.nftTables.manage({
-    tables: [{ family: 'bridge', name: 'weave-rules' }],
-    rules: { compile: () => [], renderAll: () => '', renderChange: () => null },
+  const table = { family: 'bridge', name: 'weave-rules' } as const;
+  const rules = network.reconciler.add(UNTIL_STOPPED, {
+    name: 'rules',
+    what: 'the rules',
+    tables: [table],
+    plan: () => ({ tables: [{ ...table, sets: {}, chains: { empty: { rules: [] } } }] }),
   });
-  rules.start();
+  await rules.settle();
   assert.equal(warns(), false);
   await rig.ip('link', 'add', 'vm0', 'master', 'weave', 'type', 'veth');
   assert.equal(warns(), true);

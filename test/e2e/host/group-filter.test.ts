@@ -6,6 +6,8 @@
  */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
+import { systemClock } from '../../../lib/core/clock.ts';
+import { doubtAllFacts } from '../../../lib/core/facts.ts';
 import { Tap } from '../../../lib/sys/ethernet/tap.ts';
 import { NativeMemory } from '../../../lib/sys/native-memory.ts';
 import { withNetns } from '../../../lib/sys/netns.ts';
@@ -118,10 +120,16 @@ test('the bridge forwards IPv4 multicast only to group members, and floods IPv6 
 
   const snoops = async () =>
     /mcast_snooping 1/.test(await rig.ip('-d', 'link', 'show', 'dev', 'weave'));
-  await network.reconcile(0);
-  await network.reconcile(299_999);
+  const nowMs = systemClock.nowMs;
+  const reconcileAfter = async (elapsedMs: number): Promise<void> => {
+    const mock = t.mock.method(systemClock, 'nowMs', () => nowMs() + elapsedMs);
+    doubtAllFacts();
+    await network.reconcile();
+    mock.mock.restore();
+  };
+  await reconcileAfter(240_000);
   assert.equal(await snoops(), false, 'the kernel may have just disabled snooping');
-  await network.reconcile(300_000);
+  await reconcileAfter(300_000);
   assert.equal(await snoops(), true);
   assert.deepEqual(
     await fixture.reached(UNKNOWN),

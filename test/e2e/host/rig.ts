@@ -25,6 +25,9 @@ const execute = promisify(execFile);
 const TOOL_TIMEOUT_MS = 20_000;
 export const PEER_MAC = '82:00:00:00:00:01';
 
+/** A test looks at the damage before it calls `reconcile`, so no repair may come first. */
+const ON_REQUEST = { delayMs: 600_000, intervalMs: 0 };
+
 let rigs = 0;
 
 /** A HostNetwork with the components that attach workloads, wired together as in the router. */
@@ -33,7 +36,7 @@ export class FixtureNetwork extends HostNetwork {
   readonly pods: PodNetwork;
 
   constructor(deps: HostNetworkContext) {
-    super(deps);
+    super(deps, undefined, ON_REQUEST);
     const { portSecurity } = this;
     const { bridge } = deps.config;
     const connector = new WorkloadConnector(bridge, {
@@ -126,7 +129,7 @@ export class HostFixture {
 
   /** Stops all networks, leaving their interfaces and rules in place. */
   async end(): Promise<void> {
-    for (const { nftTables } of this.#networks) await nftTables.stop();
+    for (const network of this.#networks) await network.stop();
   }
 
   #logAt(level: string) {

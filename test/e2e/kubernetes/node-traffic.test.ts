@@ -22,9 +22,16 @@ import {
   NO_ROUTED_LAN_SUBNETS,
 } from '../../../host/firewall/ruleset-input.ts';
 import type { HostNetworkContext } from '../../../host/linux/host-deps.ts';
-import { monitorOf, type NetnsHandle } from '../../../host/linux/netns-manager.ts';
+import { readLinks } from '../../../host/linux/ip-configurator.ts';
+import { monitorOf, type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.ts';
+import { syncPolicyRouting } from '../../../host/linux/policy-routing.ts';
 import { createSysctlFiles } from '../../../host/linux/sysctl-files.ts';
-import { NodeRouteManager, type NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
+import {
+  type NodeRoutingPlan,
+  planNodeRouting,
+  readRoutedNodes,
+  setUpNodeVeth,
+} from '../../../host/routes/node-route-manager.ts';
 import {
   type Cidr,
   FAMILIES,
@@ -158,7 +165,19 @@ class TestNode {
   }
 
   syncRoutes(plan = planFor(this.#n)): void {
-    new NodeRouteManager(this.#context).sync(overlayCidrs(this.#n, 1), plan);
+    const { host } = this.#context.netns;
+    withNetlink(host, (netlink) => {
+      setUpNodeVeth(netlink, 'weave');
+      const exposed = overlayCidrs(this.#n, 1);
+      const { sysctls = [], routing } = planNodeRouting(
+        this.#context,
+        readLinks(host),
+        exposed,
+        plan,
+      );
+      this.#context.sysctl.writeAll(host, sysctls);
+      if (routing) syncPolicyRouting(netlink, routing);
+    });
   }
 
   /** Installs the routes, and then the rules that a restarted router would derive from them. */
@@ -166,8 +185,6 @@ class TestNode {
     const n = this.#n;
     const bridgeAddresses = overlayCidrs(n, 1);
     this.syncRoutes(plan);
-    const restarted = new NodeRouteManager(this.#context);
-    restarted.adopt();
     const input: HostRulesetInput = {
       ...{ bridge: 'weave', bridgeMac: this.#mac, bridgeAddresses, meshPort: 6783, routerUid: 0 },
       ...{
@@ -190,7 +207,7 @@ class TestNode {
         (family) => `${overlayIp(n, 1, family)}-${overlayIp(n, 9, family)}`,
       ),
       lans: NO_ROUTED_LAN_SUBNETS,
-      nodes: restarted.addresses,
+      nodes: readRoutedNodes(this.#context),
       ...more,
     };
     this.#lab.nft(

@@ -175,20 +175,6 @@ e2e("a published port sees each client's address, and opens nothing else", [], a
     }
   });
 
-  await t.test(
-    "turns off an earlier version's global forwarding, unless it has users",
-    async () => {
-      const upgrade = (setUp: string) =>
-        server.ok(`(set -e; weave stop; ${setUp}; sysctl -w net.ipv4.ip_forward=1
-        nft add chain inet weave enabled-forwarding; weave launch) >&2 &&
-        sysctl -n net.ipv4.ip_forward`);
-      await server.ok('rm -rf /etc/sysctl.conf /etc/sysctl.d /usr/lib/sysctl.d');
-      assert.equal(await upgrade('ip link add virbr0 up type bridge'), '1\n');
-      assert.equal(await upgrade('ip link del virbr0'), '0\n');
-      await waitUntilServed();
-    },
-  );
-
   await t.test("blocks Docker's proxy, which would hide the clients since the flush", async () => {
     assert.equal(await visitor.reaches(PUBLIC, 80), false, SAFETY_VIOLATION);
     await waitFor('the session', SOON_MS, async () =>

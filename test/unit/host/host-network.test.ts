@@ -1,23 +1,29 @@
 /** Tests how the host's addresses and firewall survive failures, against the real kernel. */
 
 import assert from 'node:assert/strict';
+import { writeFileSync } from 'node:fs';
 import { type TestContext, test } from 'node:test';
+import { TABLES } from '../../../host/firewall/layout.ts';
 import { HostNetwork } from '../../../host/host-network.ts';
 import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.ts';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.ts';
 import { WeaveError } from '../../../lib/core/errors.ts';
+import { doubtAllFacts } from '../../../lib/core/facts.ts';
+import type { Pace } from '../../../lib/core/io/follower.ts';
 import { parseCidr } from '../../../lib/core/ip.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
 import { newHealth, testEnv } from '../../support/env.ts';
 import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.ts';
 import { problemLines } from '../../support/problems.ts';
 import { requireNetns } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
 import { addNetns } from '../lib/sys/netns-lab.ts';
 
 const EXPOSED = '10.2.1.100/24';
 
 /** Creates a host. Tests inject failures by replacing the methods of `nft` and `ip`. */
-function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []) {
+function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = [], pace?: Pace) {
   const netns = addNetns(t, 'h');
   const health = newHealth();
   const real = createHostDeps(
@@ -29,12 +35,14 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
     testEnv({ health }),
   );
   const deps: HostDeps = { ...real, nft: { ...real.nft }, ip: { ...real.ip } };
-  const network = new HostNetwork(hostNetworkContext(deps, { store: memoryHostStore(stored) }));
+  const scope = { isStopping: false };
+  const context = hostNetworkContext(deps, { store: memoryHostStore(stored) });
+  const network = new HostNetwork(context, scope, pace);
   t.after(async () => {
-    await network.nftTables.stop();
+    await network.stop();
     real.netns.host.close();
   });
-  return { netns, health, real, deps, network };
+  return { netns, health, real, deps, network, scope };
 }
 
 test('exposing an address again does not add it while another interface uses its subnet', async (t) => {
@@ -105,7 +113,8 @@ test('the DNS redirect is tried again after the kernel has refused it', async (t
   assert.match(problemLines(health).join(), /redirects port 53/);
   deps.nft.apply = real.nft.apply;
   t.mock.method(real.env.clock, 'nowMs', () => performance.now() + 60_000);
-  await network.reconcile();
+  doubtAllFacts();
+  await network.settleFirewall();
   assert.deepEqual(problemLines(health), []);
   assert.ok(real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns'));
 });
@@ -124,23 +133,72 @@ test('routing rules that failed to install are retried without a route change', 
   assert.doesNotMatch(problemLines(health).join(), /failed to install routing rules/);
 });
 
-test('tables that are started again while they are stopping are still watched', async (t) => {
+test('a deleted bridge and a reloaded firewall are repaired unasked', async (t) => {
   if (!requireNetns(t)) return;
-  const { deps, network } = createHost(t);
-  const watches = new Set<object>();
-  deps.nft.watch = () => {
-    const watch = {};
-    watches.add(watch);
-    return async () => void watches.delete(watch);
-  };
-  const rules = { start: () => 0, compile: () => 0, renderAll: () => '', renderChange: () => null };
-  const tables = network.nftTables.manage({ tables: [], rules });
-  tables.start();
-  const [first = {}] = watches;
-  const stopped = tables.stop();
-  tables.start();
-  await stopped;
-  assert.deepEqual([watches.size, watches.has(first)], [1, false]);
+  const { netns, real, network } = createHost(t, [], { delayMs: 10, intervalMs: 10 });
+  await network.setUp();
+  await network.expose(EXPOSED, { masquerade: true });
+  netns.ip('link', 'del', 'weave');
+  await waitFor('the address', 10_000, () => netns.ip('addr').includes(EXPOSED));
+  await waitFor('the route', 10_000, () =>
+    /dev weave table \d+/.test(netns.ip('route', 'show', 'table', 'all')),
+  );
+  const chain = 'chain forward { type filter hook forward priority 0; policy drop; }';
+  await real.nft.apply(real.netns.host, `table ip other { ${chain}; }`);
+  await waitFor('the accept rules', 10_000, () =>
+    real.nft
+      .listChains(real.netns.host)
+      .some(({ table, name }) => table === 'other' && name.includes('weave')),
+  );
+});
+
+test('an interface forwards only while it is filtered, until the global switch changes', async (t) => {
+  if (!requireNetns(t)) return;
+  const { netns, real, deps, network } = createHost(t);
+  const { sysctl, nft } = real;
+  const { host } = real.netns;
+  const setGlobalSwitch = (value: string) =>
+    withNetns(netns.path, () => writeFileSync('/proc/sys/net/ipv4/ip_forward', value));
+  const forwards = () => sysctl.read(host, 'net/ipv4/conf/lan/forwarding') === '1';
+  const isFiltered = () => nft.listChains(host).some(({ name }) => name === 'outside-to-outside');
+  setGlobalSwitch('0');
+  netns.ip('link', 'add', 'lan', 'up', 'type', 'veth', 'peer', 'name', 'cable');
+  await network.setUp();
+  deps.nft.apply = (netns, script) =>
+    script.includes('outside-to-outside')
+      ? Promise.reject(new Error('no memory'))
+      : nft.apply(netns, script);
+  network.facts.forwardingDevices.provide(() => ['lan']);
+  await assert.rejects(network.settleFirewall(), /no memory/);
+  assert.deepEqual([network.forwardsIpv4, forwards()], [true, false]);
+  deps.nft.apply = nft.apply;
+  await network.settleFirewall();
+  assert.deepEqual([forwards(), isFiltered()], [true, true]);
+  setGlobalSwitch('1');
+  await waitFor('the end of the filter', 10_000, () => !isFiltered());
+  setGlobalSwitch('0');
+  await waitFor('forwarding', 10_000, forwards);
+  assert.equal(isFiltered(), true);
+});
+
+test("a stopping router's rules stay as they are, apart from the DNS redirect", async (t) => {
+  if (!requireNetns(t)) return;
+  const { real, network, scope } = createHost(t);
+  await network.setUp();
+  network.facts.dnsRedirect.value = { addresses: ['10.2.1.100'], port: 5353, clientPort: 53 };
+  await network.settleFirewall();
+  assert.equal(network.redirectsDns, true);
+  const fingerprint = () => real.nft.fingerprint(real.netns.host, TABLES.host);
+  const before = fingerprint();
+  scope.isStopping = true;
+  network.facts.lans.provide(() => ({
+    offeredLans: [parseCidr('192.168.7.0/24')],
+    reachedLans: [],
+  }));
+  await network.settleFirewall();
+  assert.equal(fingerprint(), before);
+  await network.removeDnsRedirect();
+  assert.ok(!real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns'));
 });
 
 test('a firewall probe between an IPv4 and an IPv6 address is rejected', async (t) => {

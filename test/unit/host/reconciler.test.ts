@@ -1,7 +1,7 @@
 /** Tests how the reconciler applies, keeps, repairs and retries the features' plans. */
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promises';
 import { TABLES } from '../../../host/firewall/layout.ts';
 import type { KernelPlan, Planner } from '../../../host/reconciler/kernel-plan.ts';
 import { Reconciler } from '../../../host/reconciler/reconciler.ts';
@@ -99,6 +99,25 @@ test('a change reaches the kernel although no caller waits for it', async (t) =>
   await plan.commit();
   port.value = 2;
   await waitFor('the second plan', 5000, () => written().includes('only 2'));
+});
+
+test('a paced plan runs late and seldom, and no request waits for it', async (t) => {
+  const pace = { delayMs: 100, intervalMs: 300 };
+  const times: number[] = [];
+  const onApplied = () => times.push(performance.now());
+  const { port, plan, reconciler, written } = setUp(t, { pace, onApplied });
+  await waitFor('the first plan', 5000, () => plan.isSettled);
+  await delay(pace.intervalMs);
+  const changedAtMs = performance.now();
+  await runAndCommit('paced', () => port.value++);
+  await reconciler.commit();
+  assert.deepEqual(written(), ['all 1']);
+  await waitFor('the second plan', 5000, () => times.length === 2, 5);
+  port.value++;
+  await waitFor('the third plan', 5000, () => times.length === 3);
+  // Node's timers may fire a little early.
+  const [, second = 0, third = 0] = times.map((atMs) => atMs - changedAtMs + 10);
+  assert.ok(second >= pace.delayMs && third >= pace.delayMs + pace.intervalMs, `${times}`);
 });
 
 test("a provisional plan keeps the previous router's tables, and requests wait", async (t) => {

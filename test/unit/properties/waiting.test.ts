@@ -13,7 +13,6 @@ import { type TestContext, test } from 'node:test';
 import { PublishedPortRules } from '../../../features/access/commands/published-port-rules.ts';
 import { Enforcement } from '../../../features/access/enforcement.ts';
 import { accessStateSchema } from '../../../features/access/state.ts';
-import { NftTableManager } from '../../../host/firewall/nft-table-manager.ts';
 import { HostNetwork } from '../../../host/host-network.ts';
 import { JobQueue } from '../../../host/job-queue.ts';
 import { BatchedLinkRemover } from '../../../host/linux/batched-link-remover.ts';
@@ -189,28 +188,8 @@ function createIpam({ env: { clock, log }, io }: World) {
 }
 
 const WAITS: Readonly<Record<string, Wait>> = {
-  'the wait for an nftables transaction': {
-    covers: [
-      'host/firewall/nft-table-manager.ts settle commit #pendingScript #timer',
-      'features/docker/networks/network-coordinator.ts waitUntilIsolated',
-    ],
-    create(world) {
-      const counter = createCounter(world);
-      const deps = withFakeNftables(world.env, { apply: (_, script) => counter.write(+script) });
-      const compile = (): number => counter.wanted;
-      const renderChange = (_before: number, after: number): string => `${after}`;
-      const rules = { start: compile, compile, renderAll: String, renderChange };
-      const tables = new NftTableManager(deps).manage({ tables: [], rules, debounceMs: 10 });
-      tables.handleSynced();
-      tables.start();
-      return counter.subject(
-        () => tables.handleChange(),
-        () => tables.settle(),
-      );
-    },
-  },
   "the wait for a pod's port security rules": {
-    covers: ['host/firewall/port-security.ts #settle'],
+    covers: ['host/port-security.ts #settle'],
     async create(world) {
       const { deps, assertApplied } = createSlowHost(world);
       const security = new HostNetwork(hostNetworkContext(deps, HOST_OPTIONS)).portSecurity;
@@ -237,7 +216,10 @@ const WAITS: Readonly<Record<string, Wait>> = {
       'features/access/commands/published-port-rules.ts commit',
       'features/access/commands/rule-commands.ts #commit',
       'features/publications/publication-service.ts commit',
+      'features/docker/networks/network-coordinator.ts waitUntilIsolated',
       'features/docker/networks/port-binder.ts waitUntilBound',
+      'host/host-firewall.ts settle settleBridgeTable',
+      'host/host-network.ts settleFirewall',
       'host/reconciler/reconciled-plan.ts commit #waiters',
       'host/reconciler/reconciler.ts commit',
       'host/reconciler/plan-writer.ts settle',
@@ -466,7 +448,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/kubernetes/node/kubernetes-node.ts waitForReplacement',
     'features/membership/hand-over-service.ts while',
     'features/publications/publication-channel.ts #waiting',
-    'host/firewall/port-security.ts waitUntilOpen #openWaiters',
+    'host/port-security.ts waitUntilOpen #openWaiters',
     'lib/core/io/waiting.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',
@@ -492,7 +474,6 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
-    'host/boot/boot-protector.ts #releasing',
     'lib/core/scope.ts #stopping',
     'router/process/config-reloader.ts #lastReload',
   ],
@@ -523,7 +504,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'mesh/peer/peer-name-conflict-resolver.ts QUIET_MS',
   ],
   'while transactions postpone the periodic check, any foreign change causes a repair': [
-    'host/firewall/nft-rule-enforcer.ts QUIET_MS',
+    'host/reconciler/table-writer.ts QUIET_MS',
   ],
   'the host must not send traffic while any of its addresses conflicts': [
     'workloads/addresses/address-service.ts while',

@@ -61,7 +61,6 @@ function makeService({
     ipam: { client, defaultSubnet: parseCidr('10.36.0.0/16') },
     env,
     host: {
-      interfaceNames: async () => new Set<string>(),
       reconciler: IDLE_RECONCILER,
       bootProtector: { register: () => () => {} },
     },

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import {
   PORT_TRAFFIC_LIMITS_PER_SECOND,
   PortTrafficLimitMonitor,
-} from '../../../../host/firewall/port-security.ts';
+} from '../../../../host/port-security.ts';
 
 test('bridge ports that exceed the frame or byte rate limit are detected', () => {
   const limit = new PortTrafficLimitMonitor();

@@ -219,7 +219,7 @@ test('replaces the underlay rule for one peer with a rule for its port, and remo
     overlayNetworks: [parseCidr('10.2.0.0/16')],
     meshPort: 6783,
     peerPorts: [443],
-    peerEndpoints: [{ ip: parseIp('203.0.113.1'), port: 443 }],
+    listPeerEndpoints: () => [{ ip: parseIp('203.0.113.1'), port: 443 }],
   };
   const route = { destination: parseCidr('192.168.1.0/24'), device: '', gateway: null };
   ip.syncLanRoutes(host, { routes: [route], sources: plan.overlayNetworks });

@@ -6,13 +6,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { HostFacts } from '../../../../host/facts.ts';
-import { PortSecurity } from '../../../../host/firewall/port-security.ts';
 import {
   derivePodVethName,
   deriveWorkloadVethName,
 } from '../../../../host/linux/interface-names.ts';
 import type { LinkState } from '../../../../host/linux/link-state.ts';
 import type { NetnsHandle } from '../../../../host/linux/netns-manager.ts';
+import { PortSecurity } from '../../../../host/port-security.ts';
 import {
   WorkloadConnector,
   type WorkloadConnectorDeps,

@@ -2,15 +2,12 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as nextTurn } from 'node:timers/promises';
-import { NftTableManager } from '../../../../../host/firewall/nft-table-manager.ts';
 import {
   type Committable,
   deferFirewallError,
   noteChange,
   runAndCommit,
 } from '../../../../../lib/core/io/commit-barrier.ts';
-import { testEnv } from '../../../../support/env.ts';
-import { withFakeNftables } from '../../../../support/fakes/nftables.ts';
 
 function createTarget(medium: Committable['medium'], error: string | null = null) {
   const target = {
@@ -68,32 +65,4 @@ test('a deferred firewall error fails the request after its other steps', async 
   await assert.rejects(request, /previous rules \(ENOMEM\)/);
   assert.equal(file.commits, 1);
   assert.throws(() => deferFirewallError(new Error('outside a request')), /outside/);
-});
-
-test('a table that is unsupported or waits for its sources holds up no request', async (t) => {
-  const deps = withFakeNftables(testEnv(), {
-    apply: () => Promise.reject(new Error('rejected')),
-    fingerprint: () => 'tables of the previous router',
-  });
-  const manager = new NftTableManager(deps);
-  t.after(() => manager.stop());
-  const rules = { compile: () => 1, renderAll: String, renderChange: () => null };
-  const unsupported = manager.manage({ tables: [], rules });
-  const waiting = manager.manage({ tables: [], rules });
-  unsupported.handleSynced();
-  for (const table of [unsupported, waiting]) {
-    table.start();
-    await runAndCommit('optional', () => table.handleChange());
-  }
-
-  // The owner of an essential table registers it regardless.
-  await assert.rejects(
-    runAndCommit('essential', () => noteChange(unsupported)),
-    /rejected/,
-  );
-  t.mock.timers.enable({ apis: ['setTimeout'] });
-  const request = runAndCommit('early', () => noteChange(waiting));
-  await nextTurn();
-  t.mock.timers.tick(25_000);
-  await assert.rejects(request, /waiting for data from its peers/);
 });

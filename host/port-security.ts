@@ -4,30 +4,18 @@
  * are applied. The state is stored in an nftables table, from which it is read back after a router
  * restart.
  */
-import { BRIDGE_PORT_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
-import type { PortSecurityReport } from '../../lib/api/status-report.ts';
-import { errorText, isResourceExhaustion } from '../../lib/core/errors.ts';
-import { OwnedFact } from '../../lib/core/facts.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
-import { waitAtMost } from '../../lib/core/io/waiting.ts';
-import { type Ip, parseCidr } from '../../lib/core/ip.ts';
-import { parseMac } from '../../lib/core/mac.ts';
-import type { NftSetElementInfo } from '../../lib/core/nftables-types.ts';
-import type { HostFacts } from '../facts.ts';
-import type { HostNetworkContext } from '../linux/host-deps.ts';
-import {
-  isVmBridgePort,
-  isWeaveBridgePort,
-  isWorkloadBridgePort,
-  WORKLOAD_VETH_NAME_PREFIX,
-} from '../linux/interface-names.ts';
-import type { AttachedWorkload, LinkState } from '../linux/link-state.ts';
-import type { PortTrafficCounters } from '../linux/netns-manager.ts';
-import type { KernelPlan } from '../reconciler/kernel-plan.ts';
-import type { ReconciledPlan } from '../reconciler/reconciled-plan.ts';
-import type { Reconciler } from '../reconciler/reconciler.ts';
-import { TABLES } from './layout.ts';
-import { type GatewayPort, isAllowedSource } from './pod-source-rules.ts';
+import { BRIDGE_PORT_NFT_TABLE } from '../lib/api/host-resource-names.ts';
+import type { PortSecurityReport } from '../lib/api/status-report.ts';
+import { errorText, isResourceExhaustion } from '../lib/core/errors.ts';
+import { OwnedFact } from '../lib/core/facts.ts';
+import { hasPassed } from '../lib/core/io/deadlines.ts';
+import { waitAtMost } from '../lib/core/io/waiting.ts';
+import { type Ip, parseCidr } from '../lib/core/ip.ts';
+import { parseMac } from '../lib/core/mac.ts';
+import type { NftSetElementInfo } from '../lib/core/nftables-types.ts';
+import type { HostFacts } from './facts.ts';
+import { TABLES } from './firewall/layout.ts';
+import { type GatewayPort, isAllowedSource } from './firewall/pod-source-rules.ts';
 import {
   type BridgeSnapshot,
   buildPortSecurityTable,
@@ -36,7 +24,7 @@ import {
   PENALTY_MS,
   type PortPenalty,
   type PortSecurityRuleState,
-} from './port-security-rules.ts';
+} from './firewall/port-security-rules.ts';
 import {
   type DeviceSeenOnBridgePort,
   decodeCommentsByPort,
@@ -45,7 +33,19 @@ import {
   decodePodBridgePorts,
   decodePortAddresses,
   type PodBridgePort,
-} from './port-security-set-elements.ts';
+} from './firewall/port-security-set-elements.ts';
+import type { HostNetworkContext } from './linux/host-deps.ts';
+import {
+  isVmBridgePort,
+  isWeaveBridgePort,
+  isWorkloadBridgePort,
+  WORKLOAD_VETH_NAME_PREFIX,
+} from './linux/interface-names.ts';
+import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
+import type { PortTrafficCounters } from './linux/netns-manager.ts';
+import type { KernelPlan } from './reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from './reconciler/reconciled-plan.ts';
+import { type Reconciler, UNTIL_STOPPED } from './reconciler/reconciler.ts';
 
 const TRAFFIC_SAMPLE_INTERVAL_MS = 5000;
 
@@ -113,22 +113,19 @@ export class PortSecurity {
       () => this.checkTraffic(),
     );
     // The plan ends with the reconciler, so it needs no scope.
-    this.#plan = this.#host.reconciler.add<PortSecurityPlan>(
-      { add: () => {} },
-      {
-        name: 'firewall/ports',
-        what: 'the port security rules, which stop workloads from spoofing source addresses',
-        tables: TABLES.portSecurity,
-        isOptional: true,
-        plan: () => this.#planTable(),
-        diffElements: diffPortSecurityElements,
-        adaptToError: (error) => this.#adaptToOldNft(error),
-        onApplied: (_plan, _previous, { isRepair }) => {
-          this.#isInstalled.value = true;
-          if (isRepair) this.#onRepaired();
-        },
+    this.#plan = this.#host.reconciler.add<PortSecurityPlan>(UNTIL_STOPPED, {
+      name: 'firewall/ports',
+      what: 'the port security rules, which stop workloads from spoofing source addresses',
+      tables: TABLES.portSecurity,
+      isOptional: true,
+      plan: () => this.#planTable(),
+      diffElements: diffPortSecurityElements,
+      adaptToError: (error) => this.#adaptToOldNft(error),
+      onApplied: (_plan, _previous, { isRepair }) => {
+        this.#isInstalled.value = true;
+        if (isRepair) this.#onRepaired();
       },
-    );
+    });
     await this.#settle();
   }
 

@@ -5,25 +5,25 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { HostFacts } from '../../../../host/facts.ts';
-import { PortSecurity } from '../../../../host/firewall/port-security.ts';
-import { createHostDeps } from '../../../../host/linux/host-deps.ts';
-import { type NftTool, nftTool } from '../../../../host/linux/nft-tool.ts';
-import type { HostConfig } from '../../../../host/options.ts';
-import { BRIDGE_PORT_NFT_TABLE } from '../../../../lib/api/host-resource-names.ts';
-import { systemClock } from '../../../../lib/core/clock.ts';
-import { SysError, WeaveError } from '../../../../lib/core/errors.ts';
-import { doubtAllFacts } from '../../../../lib/core/facts.ts';
-import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
-import { formatMac, parseMac } from '../../../../lib/core/mac.ts';
-import { createContainerEngines } from '../../../../workloads/registry/container-inspector.ts';
-import { newHealth, testEnv } from '../../../support/env.ts';
-import { hostNetworkContext } from '../../../support/fakes/host-store.ts';
-import { createTableReconciler } from '../../../support/fakes/nftables.ts';
-import { Lab } from '../../../support/lab/lab.ts';
-import { problemLines } from '../../../support/problems.ts';
-import { requireNetns } from '../../../support/requirements.ts';
-import { waitFor } from '../../../support/wait.ts';
+import { HostFacts } from '../../../host/facts.ts';
+import { createHostDeps } from '../../../host/linux/host-deps.ts';
+import { type NftTool, nftTool } from '../../../host/linux/nft-tool.ts';
+import type { HostConfig } from '../../../host/options.ts';
+import { PortSecurity } from '../../../host/port-security.ts';
+import { BRIDGE_PORT_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
+import { systemClock } from '../../../lib/core/clock.ts';
+import { SysError, WeaveError } from '../../../lib/core/errors.ts';
+import { doubtAllFacts } from '../../../lib/core/facts.ts';
+import { parseCidr, parseIp } from '../../../lib/core/ip.ts';
+import { formatMac, parseMac } from '../../../lib/core/mac.ts';
+import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { newHealth, testEnv } from '../../support/env.ts';
+import { hostNetworkContext } from '../../support/fakes/host-store.ts';
+import { createTableReconciler } from '../../support/fakes/nftables.ts';
+import { Lab } from '../../support/lab/lab.ts';
+import { problemLines } from '../../support/problems.ts';
+import { requireNetns } from '../../support/requirements.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const pod = (number: number) => ({
   name: `vethwepl${number}`,

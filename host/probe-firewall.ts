@@ -7,9 +7,9 @@
 import {
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
-} from '../../lib/api/host-resource-names.ts';
-import type { PacketVerdict, ProbePacket } from '../../lib/api/probe-endpoints.ts';
-import { errorText, RequestError } from '../../lib/core/errors.ts';
+} from '../lib/api/host-resource-names.ts';
+import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
+import { errorText, RequestError } from '../lib/core/errors.ts';
 import {
   cidrContains,
   type Family,
@@ -18,11 +18,9 @@ import {
   isLinkLocal,
   parseCidr,
   parseIp,
-} from '../../lib/core/ip.ts';
-import type { NftTraceEvent } from '../../lib/core/nftables-types.ts';
-import type { RouteLookupPorts } from '../../lib/sys/netlink/route-messages.ts';
-import type { HostDeps } from '../linux/host-deps.ts';
-import type { AttachedWorkload, LinkState } from '../linux/link-state.ts';
+} from '../lib/core/ip.ts';
+import type { NftTraceEvent } from '../lib/core/nftables-types.ts';
+import type { RouteLookupPorts } from '../lib/sys/netlink/route-messages.ts';
 import {
   buildFirewallProbePacket,
   buildProbeFrame,
@@ -36,7 +34,10 @@ import {
   readPacketSourceAddress,
   renderFirewallProbeCleanupScript,
   renderFirewallProbeRules,
-} from './probe-packet.ts';
+} from './firewall/probe-packet.ts';
+import type { HostDeps } from './linux/host-deps.ts';
+import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
+import { writeTablesOnce } from './reconciler/table-writer.ts';
 
 /** The point at which a probe packet is injected. */
 interface InjectionPoint {
@@ -75,7 +76,6 @@ export async function probeFirewall(
   topology: HostTopology,
   deps: HostDeps,
 ): Promise<PacketVerdict[]> {
-  const { nft, netns } = deps;
   for (const { from, to } of queries) {
     if (from !== null && to !== null && ipFamily(parseIp(from)) !== ipFamily(parseIp(to))) {
       throw new RequestError('probe-invalid', `${from} and ${to} have different address families`);
@@ -84,15 +84,15 @@ export async function probeFirewall(
   const verdicts: PacketVerdict[] = [];
   const families = [...new Set(queries.map(queryFamily))];
   try {
-    await nft.apply(netns.host, families.map(renderFirewallProbeRules).join(''));
+    await writeTablesOnce(deps, families.map(renderFirewallProbeRules).join(''));
     for (const query of queries) verdicts.push(await probe(query, topology, deps));
   } catch (error) {
     const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
   } finally {
-    await nft
-      .apply(netns.host, families.map(renderFirewallProbeCleanupScript).join(''))
-      .catch(() => {});
+    await writeTablesOnce(deps, families.map(renderFirewallProbeCleanupScript).join('')).catch(
+      () => {},
+    );
   }
   return verdicts;
 }
