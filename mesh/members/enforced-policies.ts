@@ -20,8 +20,9 @@
  * operator discards it. An entry that was omitted from a password rotation is dropped immediately.
  */
 
+import { isDeepStrictEqual } from 'node:util';
 import * as z from 'zod';
-import { announce, dependOn } from '../../lib/core/facts.ts';
+import { announce, dependOn, derive, untracked } from '../../lib/core/facts.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Problem } from '../../lib/core/problem.ts';
@@ -112,18 +113,14 @@ export class EnforcedPolicies {
   /** The text of each policy entry that existed before the last restart or CA key change. */
   #previousEntryTexts: ReadonlySet<string>;
   #unreadable: ReadonlySet<SavedPolicy> | null = null;
-  #isStale = true;
-  #wasSynced = false;
+  /** Reading this applies whatever has changed among the facts that `#followStore` reads. */
+  readonly #followed = derive(() => this.#followStore());
 
   constructor(saved: SavedPolicies, format: PolicyFormat, deps: EnforcedPoliciesDeps) {
     this.#state = saved;
     this.#previousEntryTexts = new Set(saved.entries.map(({ text }) => text));
     this.#format = format;
     this.#deps = deps;
-    deps.members.subscribe(() => {
-      this.#isStale = true;
-      announce(this, 'members');
-    });
   }
 
   /**
@@ -165,25 +162,33 @@ export class EnforcedPolicies {
     ];
   }
 
-  /** Updates the policy entries from the trust store. Returns early if nothing has changed. */
+  /**
+   * Updates the policy entries from the trust store. It costs nothing unless an entry of this type
+   * has changed, or something else that decides which ones count.
+   */
   update(): void {
+    void this.#followed.value;
+  }
+
+  #followStore(): void {
     const { members, log } = this.#deps;
     const { type, subjectOf } = this.#format;
-    dependOn(this, 'members');
     const isSynced = this.#deps.isSynced();
-    if (!this.#isStale && isSynced === this.#wasSynced) return;
-    this.#isStale = false;
-    this.#wasSynced = isSynced;
-
-    const records = new Map(members.policies(type).map((policy) => [policy.text, policy]));
+    const { entries } = this.#state;
+    const records = new Map(
+      members.store
+        .policiesOf(type)
+        .values()
+        .map((policy) => [policy.text, policy]),
+    );
     const active = [...records.values()]
       .filter(({ text, isActive }) => isActive && subjectOf(text) !== null)
       .sort((a, b) => (a.text < b.text ? -1 : 1));
     const isSameKey = this.#state.caKey === members.caKey;
     const isRotated = !isSameKey && this.#isRotatedFrom(this.#state.caKey);
-    if (!isSameKey) this.#previousEntryTexts = new Set(this.entries.map(({ text }) => text));
+    if (!isSameKey) this.#previousEntryTexts = new Set(entries.map(({ text }) => text));
     const hasOwnEntries = active.some(({ text }) => !this.#previousEntryTexts.has(text));
-    const subjects = new Set(active.map(({ text }) => subjectOf(text)));
+    let subjects: ReadonlySet<string | null> | undefined;
     const nextStatus = ({ text, status }: SavedPolicy): keyof typeof STATUS_MESSAGES => {
       if (status === 'lost') return 'lost';
       if (!isSynced) return status === 'kept' && isSameKey ? 'kept' : 'pending';
@@ -191,10 +196,11 @@ export class EnforcedPolicies {
       // network, whose policy replaces all the old entries. After that first synchronisation, a new
       // entry replaces only old entries with the same subject.
       const hasJoined = hasOwnEntries && status !== 'kept';
+      subjects ??= new Set(active.map((record) => subjectOf(record.text)));
       return hasJoined || subjects.has(subjectOf(text)) ? 'lost' : 'kept';
     };
 
-    const carried = this.entries.flatMap((entry): SavedPolicy[] => {
+    const carried = entries.flatMap((entry): SavedPolicy[] => {
       const { text } = entry;
       const version = isSameKey ? entry.version : 0;
       const record = records.get(text);
@@ -203,8 +209,8 @@ export class EnforcedPolicies {
       const isSettled = record && (record.isActive || record.version >= version || isSynced);
       if (isSettled || subjectOf(text) === null) return [];
       // The rule stood for a record that was unreadable until this host was upgraded.
-      const id = text.startsWith(RECORD_PREFIX) ? text.slice(RECORD_PREFIX.length) : '';
-      if (members.store.records.has(id)) return [];
+      const isRecord = text.startsWith(RECORD_PREFIX);
+      if (isRecord && members.store.records.has(text.slice(RECORD_PREFIX.length))) return [];
       if (isRotated && entry.status === 'signed') {
         log.warn('policy entry dropped by a password rotation', { [type]: text });
         return [];
@@ -214,7 +220,7 @@ export class EnforcedPolicies {
       return [{ ...entry, version, status }];
     });
     const savedByText = new Map(
-      isSameKey && !isSynced ? this.entries.map((entry) => [entry.text, entry]) : [],
+      isSameKey && !isSynced ? entries.map((entry) => [entry.text, entry]) : [],
     );
     const signed = active.map((record): SavedPolicy => {
       const { text, author } = record;
@@ -283,11 +289,16 @@ export class EnforcedPolicies {
 
   #save(entries: SavedPolicy[]): void {
     const state = { caKey: this.#deps.members.caKey, entries };
-    if (JSON.stringify(state) === JSON.stringify(this.#state)) return;
+    const before = this.#state;
+    const isSame =
+      state.caKey === before.caKey &&
+      entries.length === before.entries.length &&
+      entries.every((entry, at) => isDeepStrictEqual(entry, before.entries[at]));
+    if (isSame) return;
     this.#state = state;
     this.#unreadable = null;
     announce(this);
-    this.#deps.onChange(state);
+    untracked(() => this.#deps.onChange(state));
   }
 }
 

@@ -17,6 +17,8 @@ export function assertPoliciesFit(
   isForRule = false,
 ): void {
   if (!entries.some(({ isActive }) => isActive)) return;
+  // The smaller limit is far away in most networks, which then need not count their entries.
+  if (members.store.policies.size + entries.length <= MAX_POLICIES_BESIDE_RULES) return;
   const counted = [...members.store.policies.values()].filter(
     (entry) => entry.type !== 'grant' || members.grants.byHolder.has(holderOfGrant(entry)),
   );
