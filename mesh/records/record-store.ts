@@ -171,8 +171,6 @@ interface RetryPass {
 
 export class RecordStore implements GossipChannel, RecordPubSub {
   readonly name = 'records';
-  /** Grows whenever a record is stored or removed. */
-  revision = 0;
   /**
    * Lets neighbours compare their record stores efficiently. There is one digest for all the
    * records of each publishing host.
@@ -197,6 +195,7 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   /** One combined digest per host, calculated by XORing the digests of all that host's records. */
   readonly #digests = new Map<PeerName, bigint>();
   #totalBytes = 0;
+  #revision = 0;
   /** The version of the most recently published local record. */
   #lastPublishedVersion: number;
   /**
@@ -227,6 +226,12 @@ export class RecordStore implements GossipChannel, RecordPubSub {
   constructor(deps: RecordStoreDeps) {
     this.#deps = deps;
     this.#lastPublishedVersion = Math.floor(deps.wallMs());
+  }
+
+  /** A fact that grows whenever a record is stored or removed. */
+  get revision(): number {
+    dependOn(this);
+    return this.#revision;
   }
 
   subscribe<T>(recordType: number, subscriber: RecordSubscriber<T>): void {
@@ -465,7 +470,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
     this.#decode(slot);
     if (before === 0 && record.recordType === HOST_RECORD_TYPE.host) announce(this, record.origin);
     origin.slots.set(at, slot);
-    this.revision += 1;
+    this.#revision += 1;
+    announce(this);
     origin.bytes += sizeOfRecord(record) - before;
     this.#totalBytes += sizeOfRecord(record) - before;
     return slot;
@@ -585,7 +591,8 @@ export class RecordStore implements GossipChannel, RecordPubSub {
 
   #remove(name: PeerName, origin: OriginRecords, slots: readonly RecordSlot[]): void {
     if (slots.length === 0) return;
-    this.revision += 1;
+    this.#revision += 1;
+    announce(this);
     for (const slot of slots) {
       const { record, digest } = slot;
       this.#unrelayedSlots.delete(slot);

@@ -45,7 +45,12 @@ export function createMeshContext<Context extends RouterContext & HostContext>(
   const bootId = readKernelBootId().slice(0, BOOT_ID_CHARS);
   const routerInfo = new RouterInfoExchange(localPeer, version, mesh.records, env.clock, bootId);
   const liveness = new PeerLivenessChecker(mesh, dataPlane.sleeve, env.clock);
-  env.scheduler.every(1000, 'watched hosts', () => liveness.checkWatched());
+  env.scheduler.everyWhile(
+    () => liveness.isWatching,
+    1000,
+    'watched hosts',
+    () => liveness.checkWatched(),
+  );
   env.scheduler.everyWhile(
     () => mesh.catchUp.isComparing,
     500,

@@ -2,6 +2,7 @@
  * Turns changes to the host's addresses, routes and interfaces into rate-limited reports. After one,
  * the router reconnects to its peers immediately instead of waiting for the retry backoff.
  */
+import { announce, dependOn } from '../../lib/core/facts.ts';
 import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
 /**
@@ -20,6 +21,12 @@ export class HostNetworkChangeWatcher {
     this.#monitor = monitor;
   }
 
+  /** Whether a change is unreported or a pause is running. Call `poll` every second while it is. */
+  get needsPolling(): boolean {
+    dependOn(this);
+    return this.#pollsToSkip > 0 || this.#monitor.changeCount('paths') !== this.#seen?.changes;
+  }
+
   /**
    * Returns the IP addresses that the host has lost, which may be none. Returns null if nothing has
    * changed, or if the previous report was too recent.
@@ -27,6 +34,7 @@ export class HostNetworkChangeWatcher {
    *   The next poll tries again, and until then the router only takes longer to reconnect.
    */
   poll(): ReadonlySet<string> | null {
+    announce(this);
     const before = this.#seen;
     const changes = this.#monitor.changeCount('paths');
     this.#pollsToSkip = Math.max(0, this.#pollsToSkip - 1);

@@ -238,7 +238,8 @@ export class PeerConnectionService {
     // Record the host's current routes. If the user later replaces a route, for example with a
     // route through the overlay, the router can still use the original route to reach its peers.
     host.routes.check();
-    env.scheduler.every(1000, 'host addresses and routes', poll, true);
+    watch.poll();
+    env.scheduler.everyWhile(() => watch.needsPolling, 1000, 'host addresses and routes', poll);
   }
 
   /**
@@ -275,17 +276,20 @@ export class PeerConnectionService {
    */
   #watchForCloning(): void {
     const { env } = this.#context;
-    env.scheduler.every(MACHINE_POLL_INTERVAL_MS, 'the machine identifiers', () => {
-      const links = [...this.mesh.topology.self.connections.values()];
-      this.#machineBinding?.poll(links.some(({ established }) => established));
-    });
+    const binding = this.#machineBinding;
+    if (binding !== undefined) {
+      env.scheduler.every(MACHINE_POLL_INTERVAL_MS, 'the machine identifiers', () => {
+        const links = [...this.mesh.topology.self.connections.values()];
+        binding.poll(links.some(({ established }) => established));
+      });
+    }
     const detector = new VmCloneDetector(this.#context);
     env.scheduler.every(500, 'VM clone detection', () => {
       const event = detector.poll();
       if (event === null) return;
-      if (event === 'fork') this.#machineBinding?.handleVmFork();
+      if (event === 'fork') binding?.handleVmFork();
       this.runner.handleCloned();
-      this.#machineBinding?.poll(false);
+      binding?.poll(false);
     });
   }
 

@@ -10,10 +10,12 @@
  * The probes also measure the RTT, which is otherwise unknown for a host without a session.
  * Source: spec/protocol.md 6.3.
  */
+
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
 import type { LivenessReply } from '../../lib/api/probe-endpoints.ts';
 import { ByteReader, ByteWriter } from '../../lib/core/bytes.ts';
 import type { Clock } from '../../lib/core/clock.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { singleFlight, waitAtMost } from '../../lib/core/io/waiting.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
@@ -61,6 +63,7 @@ export class PeerLivenessChecker {
   readonly #runningChecks = new Set<RunningCheck>();
   /** The time until which each host is watched. The size is limited by the number of hosts. */
   readonly #watchedUntilMs = new Map<PeerName, number>();
+  readonly #isWatching = new OwnedFact(false);
   #nextWatchCheckAtMs = 0;
   /** Resolves once every host has replied or lost its route, or after a few seconds. */
   readonly check = singleFlight(() => this.#check(this.#mesh.listPeers().map(({ name }) => name)));
@@ -97,15 +100,21 @@ export class PeerLivenessChecker {
   /** Probes a host for the next minute, so that it loses its route within seconds if it dies. */
   watch(peer: PeerName): void {
     this.#watchedUntilMs.set(peer, this.#clock.nowMs() + WATCH_MS);
+    this.#isWatching.value = true;
   }
 
-  /** Probes the watched hosts. Call this every second. */
+  get isWatching(): boolean {
+    return this.#isWatching.value;
+  }
+
+  /** Probes the watched hosts. Call this every second while `isWatching`. */
   async checkWatched(): Promise<void> {
     const nowMs = this.#clock.nowMs();
     for (const [peer, untilMs] of this.#watchedUntilMs) {
       if (nowMs >= untilMs) this.#watchedUntilMs.delete(peer);
     }
-    if (this.#watchedUntilMs.size === 0 || nowMs < this.#nextWatchCheckAtMs) return;
+    this.#isWatching.value = this.#watchedUntilMs.size > 0;
+    if (!this.isWatching || nowMs < this.#nextWatchCheckAtMs) return;
     const { nextHops } = this.#mesh;
     this.#nextWatchCheckAtMs = nowMs + nextHops.size * WATCH_INTERVAL_PER_HOST_MS;
     await this.#check([...this.#watchedUntilMs.keys()].filter((peer) => nextHops.has(peer)));

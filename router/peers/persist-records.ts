@@ -2,9 +2,11 @@
  * Keeps some of the other hosts' records in `records.json`, so that their containers' names resolve
  * after a restart while they are offline. The file is only a cache of what peers would send.
  */
+
 import * as z from 'zod';
 import { StateFileName } from '../../lib/api/host-resource-names.ts';
 import { errorFields } from '../../lib/core/errors.ts';
+import { OwnedFact } from '../../lib/core/facts.ts';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
 import { DurableFile } from '../../lib/core/io/durable-file.ts';
 import type { Mesh } from '../../mesh/mesh.ts';
@@ -34,11 +36,11 @@ export function persistRecords(context: RouterContext, mesh: Mesh): void {
     if (messages.join() !== saved.join()) saver.markChanged();
     saved = messages;
   };
-  let seen = '';
-  env.scheduler.every(SAVE_INTERVAL_MS, 'saved records', () => {
-    const revisions = `${mesh.records.revision} ${mesh.topology.revision}`;
-    if (revisions !== seen) update();
-    seen = revisions;
+  const seenRevision = new OwnedFact(0);
+  const hasChanged = (): boolean => mesh.records.revision !== seenRevision.value;
+  env.scheduler.everyWhile(hasChanged, SAVE_INTERVAL_MS, 'saved records', () => {
+    seenRevision.value = mesh.records.revision;
+    update();
   });
   scope.add('saved records', async () => {
     update();

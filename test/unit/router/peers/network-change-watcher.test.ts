@@ -27,7 +27,7 @@ test('the network change monitor recovers from EMFILE and reports the address ch
     },
   });
   const poll = (): void => {
-    for (let i = 0; i < ROUNDS; i++) {
+    for (let i = 0; i < ROUNDS && watcher.needsPolling; i++) {
       const lost = watcher.poll();
       if (lost !== null) changes.push([...lost]);
     }
@@ -43,5 +43,5 @@ test('the network change monitor recovers from EMFILE and reports the address ch
   poll();
   assert.deepEqual(changes, [['192.0.2.1'], ['192.0.2.2']]);
   poll();
-  assert.equal(changes.length, 2);
+  assert.deepEqual([changes.length, watcher.needsPolling], [2, false]);
 });

@@ -14,13 +14,18 @@ function createDirectory(t: TestContext) {
   t.after(() => rmSync(directory, { recursive: true }));
   const start = (departures: string[] = []) => {
     const mesh = { records: [] as string[], poll: (): unknown => null };
-    const every = (_ms: number, _name: string, run: () => unknown) => {
-      mesh.poll = run;
+    const everyWhile = (
+      isNeeded: () => boolean,
+      _ms: number,
+      _name: string,
+      run: () => unknown,
+    ) => {
+      mesh.poll = () => isNeeded() && run();
       return () => {};
     };
     const context = testContext({
       config: { dbPrefix: `${directory}/` },
-      env: { scheduler: { every } },
+      env: { scheduler: { everyWhile } },
     });
     context.store.update({ departures });
     persistRecords(
@@ -31,7 +36,6 @@ function createDirectory(t: TestContext) {
             return Number(mesh.records.join(''));
           },
         },
-        topology: { revision: 0 },
         listRecordsToSave: () => mesh.records,
         restoreRecords: (messages) => {
           mesh.records = [...messages];
