@@ -55,12 +55,12 @@ import { addNodeRouting, type NodeRouting, planNodeRouting } from './routes/node
 
 /** Maximum number of pending calls. Further calls fail with `host-busy`. */
 const MAX_WAITING_CALLS = 256;
-/**
- * The pace of repairs to the bridge and to other programs' chains. The delay lets a script finish
- * its steps, such as those of a firewall reload. The interval limits the cost of many containers
- * that start, and of a program that undoes each repair.
- */
-const REPAIR_PACE: Pace = { delayMs: 1000, intervalMs: 5000 };
+/** The intervals limit the cost of constant changes, and of a program that undoes each repair. */
+const PACES = {
+  routes: { delayMs: 0, intervalMs: 1000 },
+  /** The delay lets another program's script finish its steps, such as a firewall's reload. */
+  repairs: { delayMs: 1000, intervalMs: 5000 },
+};
 /** The kernel announces neither that it has stopped snooping, nor that an eBPF program is gone. */
 const BRIDGE_RECHECK_MS = 60_000;
 
@@ -117,13 +117,13 @@ export class HostNetwork {
   constructor(
     context: HostNetworkContext,
     scope: Pick<Scope, 'isStopping'> = { isStopping: false },
-    repairPace = REPAIR_PACE,
+    paces = PACES,
   ) {
     const { bridge, mtu, expectNpc, kubernetes } = context.config;
     checkMtu(mtu);
     this.#context = context;
     this.#scope = scope;
-    this.#repairPace = repairPace;
+    this.#repairPace = paces.repairs;
     this.#bridge = new Bridge(context);
     // Pass bridged packets through netfilter if network policies are enabled, or if Weave Net is
     // the primary pod network. In the second case, kube-proxy must be able to apply NAT to Service
@@ -131,7 +131,7 @@ export class HostNetwork {
     const needsNetfilter = expectNpc || kubernetes?.isSecondNetwork === false;
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
     this.#exposures = new ExposedAddressManager(context, this.#bridge);
-    this.routes = new HostRouteManager(context, this.#exposures, this.facts);
+    this.routes = new HostRouteManager(context, this.#exposures, this.facts, paces.routes);
     this.bootProtector = new BootProtector(context, this.routes);
     const { routes, bootProtector } = this;
     this.reconciler = new Reconciler({ ...context, routes, bootProtector });
@@ -231,7 +231,7 @@ export class HostNetwork {
       plan: () => {
         monitor.changeCount('interfaces');
         // A saved address may wait for a conflicting route to go.
-        monitor.changeCount('routes');
+        monitor.changeCount('paths');
         hasPassed(env.clock, env.clock.nowMs() + BRIDGE_RECHECK_MS);
         return this.#scope.isStopping ? null : {};
       },

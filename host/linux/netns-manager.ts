@@ -67,7 +67,7 @@ export const runInsideNetns = <T>(netns: NetnsHandle, work: () => T): T =>
  * @throws {SysError} If the socket cannot be opened.
  */
 export function withNetlink<T>(netns: NetnsHandle, work: (netlink: RouteNetlink) => T): T {
-  dependOn(monitorOf(netns), 'routes');
+  dependOn(monitorOf(netns), 'paths');
   using netlink = runInsideNetns(netns, () => new RouteNetlink());
   return work(netlink);
 }

@@ -197,7 +197,7 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
     } finally {
       if (!plan && needsRepair) await this.#tables.restore(plan === null);
     }
-    if (plan?.routing) this.#deps.monitor.changeCount('routes');
+    if (plan?.routing) this.#deps.monitor.changeCount('paths');
     if (plan?.isProvisional && this.#tables.hasInheritedTables.value) {
       this.#wait ??= Promise.withResolvers();
       return null;
@@ -243,7 +243,7 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
     const { netns, monitor, routes } = this.#deps;
     const purpose = this.#planner.routing;
     if (purpose === undefined || spec === null) return false;
-    const written = { spec, hostChanges: spec ? monitor.changeCount('routes') : 0 };
+    const written = { spec, hostChanges: spec ? monitor.changeCount('paths') : 0 };
     if (isDeepStrictEqual(written, this.#routes)) return false;
     this.#routes = null;
     // The check keeps the mesh on the underlay, so it comes before any rule that could divert it.

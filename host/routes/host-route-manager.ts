@@ -4,7 +4,7 @@ import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
 import { errorText } from '../../lib/core/errors.ts';
 import { announce, dependOn, derive, type Fact, OwnedFact } from '../../lib/core/facts.ts';
-import { Follower } from '../../lib/core/io/follower.ts';
+import { Follower, type Pace } from '../../lib/core/io/follower.ts';
 import {
   type Cidr,
   cidrContains,
@@ -49,8 +49,6 @@ const MAX_PEER_PORTS = 16;
 const MAX_PEER_ENDPOINTS = 256;
 /** The kernel rejects a routing rule for this port. */
 const UNMATCHABLE_PORT = 65_535;
-/** A routing daemon, or a program that deletes the rules, may cause changes all the time. */
-const PACE = { delayMs: 0, intervalMs: 1000 };
 
 interface RouteFacts {
   readonly neighbours: Fact<readonly Ip[]>;
@@ -64,6 +62,7 @@ export class HostRouteManager {
   #hasTooManyRoutes = false;
   #isStopped = false;
   readonly #facts: RouteFacts;
+  readonly #pace: Pace;
   /** This host's other addresses that `weave route add` has opened to the overlay. */
   readonly #servedNetworks = derive(() => listServedNetworks(this.#facts.lans.value));
   /** The routes and rules that diverted overlay traffic at the last check. */
@@ -76,7 +75,13 @@ export class HostRouteManager {
   /** The endpoints that `handleDial` has recorded most recently. */
   readonly #peerEndpoints = new LRUCache<string, Endpoint>({ max: MAX_PEER_ENDPOINTS });
 
-  constructor(context: HostNetworkContext, exposures: ExposedAddressManager, facts: RouteFacts) {
+  constructor(
+    context: HostNetworkContext,
+    exposures: ExposedAddressManager,
+    facts: RouteFacts,
+    pace: Pace,
+  ) {
+    this.#pace = pace;
     this.#facts = facts;
     this.#bridge = context.config.bridge;
     this.#exposures = exposures;
@@ -160,7 +165,7 @@ export class HostRouteManager {
     this.#follower ??= new Follower(
       () => this.#sync(),
       () => {},
-      PACE,
+      this.#pace,
     );
     this.#context.monitor.announceChanges();
     this.#follower.catchUp();

@@ -20,8 +20,6 @@ type ProblemSource = () => Problem | readonly Problem[] | null;
 
 /** An operation that its owner repeats. It has a problem while its latest attempt has failed. */
 export interface WatchedOperation {
-  /** Returns whether the latest attempt has failed. */
-  hasFailed(): boolean;
   /** Makes an attempt. Returns undefined if `run` throws. */
   attempt<T>(run: () => T): T | undefined;
   /** Makes an attempt. Resolves to undefined if `run` rejects. */
@@ -69,7 +67,6 @@ export class HealthTracker {
       return result;
     };
     return {
-      hasFailed: () => reason !== null,
       attempt(run) {
         try {
           return finish(null, run());

@@ -18,21 +18,15 @@ import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetli
 
 /**
  * - `interfaces`: any interface or address.
- * - `paths`: what decides where this host sends packets, which leaves out workloads' ports.
- * - `routes`: the paths, every routing rule, and every route that the filter passes.
+ * - `paths`: what decides where this host sends packets: routing rules, the routes that the filter
+ *   passes, addresses, and interfaces other than workloads' ports.
  * - `sysctls`: the paths, and the `forwarding` and `rp_filter` settings of every interface.
  * - `ruleset`: every nftables table.
  *
  * Each topic is a fact (../../core/facts.ts).
  */
 export type HostTopic = (typeof TOPICS)[number];
-const TOPICS = ['interfaces', 'paths', 'routes', 'sysctls', 'ruleset'] as const;
-const TOPICS_BY_SUBJECT = {
-  link: 'interfaces',
-  address: 'interfaces',
-  route: 'routes',
-  sysctl: 'sysctls',
-} as const;
+const TOPICS = ['interfaces', 'paths', 'sysctls', 'ruleset'] as const;
 
 export interface HostInterfaces {
   /** In the order of their indexes. */
@@ -74,7 +68,6 @@ export class HostMonitor {
   readonly #counts: Record<HostTopic, number> = {
     interfaces: 0,
     paths: 0,
-    routes: 0,
     sysctls: 0,
     ruleset: 0,
   };
@@ -218,13 +211,11 @@ export class HostMonitor {
     if (events === null) this.#forgetInterfaces();
     const findLink = (index: number): NetlinkLink | undefined => this.#links?.get(index);
     for (const { subject, linkIndex, affectsPaths, routes } of events ?? []) {
-      // Every container's port brings link-local routes.
-      if (subject === 'route' && !affectsPaths) continue;
       if (routes.length > 0 && !routes.some((each) => this.routeFilter(each, findLink))) continue;
       if (subject === 'address') this.#addresses = null;
       if (subject === 'link' && this.#links !== null) this.#staleLinks.add(linkIndex);
       if (this.#staleLinks.size > MAX_SINGLE_READS) this.#links = null;
-      this.#noteChange(TOPICS_BY_SUBJECT[subject]);
+      if (subject !== 'route') this.#noteChange(subject === 'sysctl' ? 'sysctls' : 'interfaces');
       if (affectsPaths) this.#noteChange('paths');
     }
   }
@@ -243,8 +234,7 @@ export class HostMonitor {
   #noteChange(topic: HostTopic): void {
     if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
     if (this.#unannounced.size === 0) setTimeout(() => this.announceChanges(), BURST_MS).unref();
-    const implied = topic === 'paths' ? (['routes', 'sysctls'] as const) : [];
-    for (const each of [topic, ...implied]) {
+    for (const each of topic === 'paths' ? ([topic, 'sysctls'] as const) : [topic]) {
       this.#unannounced.add(each);
       this.#counts[each] += 1;
       this.#unpublished.add(each);

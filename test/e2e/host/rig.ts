@@ -36,7 +36,7 @@ export class FixtureNetwork extends HostNetwork {
   readonly pods: PodNetwork;
 
   constructor(deps: HostNetworkContext) {
-    super(deps, undefined, ON_REQUEST);
+    super(deps, undefined, { routes: ON_REQUEST, repairs: ON_REQUEST });
     const { portSecurity } = this;
     const { bridge } = deps.config;
     const connector = new WorkloadConnector(bridge, {

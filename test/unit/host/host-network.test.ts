@@ -37,7 +37,7 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
   const deps: HostDeps = { ...real, nft: { ...real.nft }, ip: { ...real.ip } };
   const scope = { isStopping: false };
   const context = hostNetworkContext(deps, { store: memoryHostStore(stored) });
-  const network = new HostNetwork(context, scope, pace);
+  const network = new HostNetwork(context, scope, pace && { routes: pace, repairs: pace });
   t.after(async () => {
     await network.stop();
     real.netns.host.close();

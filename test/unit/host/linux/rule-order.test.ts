@@ -191,7 +191,7 @@ test("another program's routing table is neither read nor followed", (t) => {
   const { handle, ip, run, install } = createHost(t);
   const monitor = monitorOf(handle);
   monitor.routeFilter = isFollowedRoute;
-  t.after(monitor.subscribe('routes', () => {}));
+  t.after(monitor.subscribe('paths', () => {}));
   run('rule add priority 100 lookup 200');
   const isFollowed = (route: string): boolean => {
     monitor.interfaces();
