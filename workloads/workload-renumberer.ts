@@ -37,14 +37,6 @@ const MAX_SHOWN = 20;
 
 /** The features that renumber their own workloads. */
 interface WorkloadOwners {
-  readonly docker: {
-    /**
-     * Disconnects and reconnects the container that has this address, so that it gets a new
-     * address. Returns the new address, or null if the old address does not belong to a Docker
-     * network.
-     */
-    renumber(address: Ip): Promise<string | null>;
-  } | null;
   readonly cni: { discardAttachment(ident: string): Promise<void> };
 }
 
@@ -129,7 +121,7 @@ export class WorkloadRenumberer implements Renumberer {
       if (isTaken) await this.#discardPod(conflict.ident, cidr);
       return;
     }
-    const byEngine = (await this.#owners.docker?.renumber(address)) ?? null;
+    const byEngine = await this.#context.workloads.renumberInEngine(address);
     const name = attachment === undefined ? conflict.ident : await this.#nameOf(attachment);
     if (byEngine !== null) this.#record(name, cidr, byEngine);
     else if (attachment !== undefined)

@@ -26,6 +26,7 @@ import {
 } from '../../lib/core/errors.ts';
 import { derive, type Fact } from '../../lib/core/facts.ts';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
+import type { Ip } from '../../lib/core/ip.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { Scope } from '../../lib/core/scope.ts';
 import { sh } from '../../lib/core/shell.ts';
@@ -69,6 +70,11 @@ export interface WorkloadListener {
    * `containerState`.
    */
   handleContainersListed?(): Promise<void>;
+  /**
+   * Has an engine reconnect the container that has this address, so that it gets a new one. Returns
+   * the new address, or null if the old address does not belong to one of the listener's networks.
+   */
+  renumber?(address: Ip): Promise<string | null>;
 }
 
 /**
@@ -154,6 +160,15 @@ export class WorkloadRegistryRunner {
 
   subscribe(listener: WorkloadListener): void {
     this.#listeners.push(listener);
+  }
+
+  /** Asks the listeners to `renumber` a container. Returns null if none has the address. */
+  async renumberInEngine(address: Ip): Promise<string | null> {
+    for (const listener of this.#listeners) {
+      const renumbered = await listener.renumber?.(address);
+      if (renumbered) return renumbered;
+    }
+    return null;
   }
 
   /**

@@ -74,6 +74,10 @@ async function replace(given: Case) {
       },
     },
     workloads: {
+      renumberInEngine: async () => {
+        if (given.byEngine instanceof Error) throw given.byEngine;
+        return given.byEngine ?? null;
+      },
       registry: {
         ports: () => new Map([['port-of-web', CONTAINER]]),
         getSpec: (id) =>
@@ -84,12 +88,6 @@ async function replace(given: Case) {
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   });
   const renumbering = new WorkloadRenumberer(context, {
-    docker: {
-      renumber: async () => {
-        if (given.byEngine instanceof Error) throw given.byEngine;
-        return given.byEngine ?? null;
-      },
-    },
     cni: { discardAttachment: async (ident) => note(`discard ${ident}`) },
   });
   const { ident, count = 1 } = given;
