@@ -151,7 +151,7 @@ export class DockerService implements WorkloadListener {
     void workloads.handleListed();
   }
 
-  /** Each periodic task runs only while it has work, so an idle host runs none. */
+  /** Each periodic task runs only while it is needed, so a host without Docker runs none. */
   #startChecks(): void {
     const context = { ...this.#context, scope: this.#checks };
     const outageMonitor = new EngineOutageMonitor(context);

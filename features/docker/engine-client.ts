@@ -83,11 +83,7 @@ const strings = z.array(z.string()).nullish();
 const creation = z.object({
   Id: z.string(),
   Name: z.string().default(''),
-  State: z.object({
-    Running: z.boolean(),
-    Restarting: z.boolean().default(false),
-    Error: z.string().default(''),
-  }),
+  State: z.object({ Error: z.string().default('') }),
   Path: z.string().default(''),
   Config: z.object({
     Env: strings,
@@ -165,7 +161,6 @@ export interface DockerContainerConfig {
   readonly networkMode: string;
   /** Whether the container has a restart policy, so that the engine starts it automatically. */
   readonly hasRestartPolicy: boolean;
-  readonly isRunning: boolean;
   /** Why the last attempt to start the container failed. Empty if it succeeded. */
   readonly startError: string;
   /** The container's mounts, keyed by their paths in the container. */
@@ -350,7 +345,6 @@ export class DockerEngineClient {
       env: Config.Env ?? [],
       networkMode: HostConfig.NetworkMode,
       hasRestartPolicy: !['', 'no'].includes(HostConfig.RestartPolicy?.Name ?? ''),
-      isRunning: State.Running && !State.Restarting,
       startError: State.Error,
       mounts: new Map(Mounts?.map(({ Destination, RW }) => [Destination, { isReadOnly: !RW }])),
       hasOwnHostsEntry: (HostConfig.ExtraHosts ?? []).some((line) =>

@@ -3,7 +3,7 @@
  * containers, chooses subnets, keeps the isolation rules in force, and reports conflicts.
  *
  *   leases, network settings ─> directory <─> other hosts
- *                                   └─> subnets, isolation rules, conflicts, DNS
+ *                                   └─> subnets, isolation rules, routes, conflicts, DNS
  */
 
 import { release } from 'node:os';
