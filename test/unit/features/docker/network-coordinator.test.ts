@@ -1,8 +1,9 @@
-/** Tests which local bridges are reported as conflicting with another host's network. */
+/** Tests the facts about Docker networks, and which local bridges are reported as conflicts. */
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DockerContext } from '../../../../features/docker/context.ts';
+import { DockerLeases } from '../../../../features/docker/leases.ts';
 import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.ts';
 import { FeatureFacts } from '../../../../features/facts.ts';
 import { parseCidr } from '../../../../lib/core/ip.ts';
@@ -10,6 +11,7 @@ import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
 import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
 import { problemLines } from '../../../support/problems.ts';
+import { dockerContext } from './config-rig.ts';
 
 /** Returns the problems of a host with a used bridge that is named like a network on host2. */
 async function findProblems(Labels: Record<string, string> | null): Promise<string[]> {
@@ -52,4 +54,42 @@ test("a bridge that Compose created in place of another host's network is a faul
 
 test("a bridge that was created by hand may have the name of another host's network", async () => {
   for (const labels of [null, {}]) assert.deepEqual(await findProblems(labels), []);
+});
+
+test("only a network's first and last containers change the claims", async () => {
+  const env = testEnv();
+  const leases = new DockerLeases([], env.clock, () => {});
+  let publications = 0;
+  const context = dockerContext({
+    env,
+    leases,
+    networks: { list: () => [], get: (name) => ({ name }) },
+    host: { reconciler: IDLE_RECONCILER, bootProtector: { register: () => () => {} } },
+    hostDeps: { ipv6Mapping: { range: null } },
+    mesh: {
+      records: { subscribe: () => {}, recordsFrom: () => [], publish: () => void publications++ },
+    },
+  });
+  new NetworkCoordinator(context);
+  const start = (network: string, address: string): void => {
+    const cidr = parseCidr(address);
+    const endpoint = { id: address, network, sandbox: '', hasMulticastRoute: false };
+    leases.use(cidr);
+    leases.update(cidr.address, { endpoint });
+  };
+  const { dockerClaims } = context.facts;
+  start('shop', '172.22.1.5/24');
+  start('blog', '172.22.2.5/24');
+  const claims = dockerClaims.value;
+  assert.deepEqual(claims, [
+    { origin: context.localPeer, network: 'blog', subnet: parseCidr('172.22.2.0/24') },
+    { origin: context.localPeer, network: 'shop', subnet: parseCidr('172.22.1.0/24') },
+  ]);
+  start('shop', '172.22.1.2/24');
+  assert.equal(dockerClaims.value, claims);
+  leases.drop(parseCidr('172.22.2.5/24').address);
+  assert.deepEqual(dockerClaims.value, claims.slice(1));
+  env.scheduler.catchUp();
+  assert.equal(publications, 1);
+  await context.scope.stop();
 });
