@@ -47,6 +47,8 @@ import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subne
 import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './isolation-rules.ts';
 
 const SYNC_POLL_MS = 50;
+/** Each plan lists all of the host's routes, which a routing daemon may change all the time. */
+const ROUTES_PACE = { delayMs: 0, intervalMs: 1000 };
 /** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */
 const HAS_ZERO_BROADCAST = /^5\.([0-9]|1[0-3])\./.test(release());
 
@@ -106,6 +108,7 @@ export class NetworkCoordinator {
       name: 'routes/Docker',
       what: "this host's routes to its Docker containers",
       routing: 'containers',
+      pace: ROUTES_PACE,
       plan: () => {
         // A peer's underlay address gets no route, so the peers must be known first.
         if (this.#isAwaitingPeers) return null;
