@@ -6,7 +6,6 @@
 
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
 import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
-import { dependOn } from '../lib/core/facts.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { DnsNameEntry } from './name-entry.ts';
 
@@ -27,7 +26,7 @@ export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
 export class HostNameGuard {
-  /** Returns whether a record's host may not use its name. It is set by features/access. */
+  /** Returns whether a record's host may not use its name. It reads only facts (features/access). */
   lacksGrant: (entry: GuardedEntry) => boolean = () => false;
   readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;
@@ -49,8 +48,6 @@ export class HostNameGuard {
     if (owner !== null) {
       return origin === owner && (isHostAddressEntry(entry) || containerId === EXTERNAL_ADDRESS_ID);
     }
-    // `DnsNameTable.handleHostNamesChanged` announces the changes of `lacksGrant`.
-    dependOn(this);
     if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return !this.lacksGrant(entry);
     // A name in another domain never resolves, and is needed to report the misconfiguration.
     const label = this.#labelOf(hostname);

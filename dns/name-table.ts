@@ -183,7 +183,6 @@ export class DnsNameTable {
   /** Invalidates all cached lookups. Call this when `guard` may hide other entries than before. */
   handleHostNamesChanged(): void {
     this.#revision++;
-    if (this.guard !== null) announce(this.guard);
     this.#notify(null);
   }
 

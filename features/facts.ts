@@ -99,6 +99,8 @@ export class FeatureFacts {
   readonly offeredLans = new ProvidedFact<ReadonlyMap<PeerName, readonly string[]>>(new Map());
   /** The LANs that have a route, including those that this host does not use. */
   readonly routedLans = new ProvidedFact<readonly RoutedNetwork[]>([]);
+  /** Whether this host offers itself as an exit node. */
+  readonly isExitNode = new ProvidedFact(false);
   /** The addresses that `weave doctor` may ping to test the routes. */
   readonly lanProbeTargets = new ProvidedFact<readonly Ip[]>([]);
 

@@ -9,7 +9,6 @@ import { resolve } from 'node:path';
 import { Enforcement, startAccess } from '../features/access/index.ts';
 import { Dashboard, RttExchange, SurveyService } from '../features/dashboard/index.ts';
 import { preloadDockerModules, startDocker } from '../features/docker/index.ts';
-import { listPlacedNames } from '../features/docker/placements/index.ts';
 import { dockerStateSection } from '../features/docker/state.ts';
 import { FeatureFacts } from '../features/facts.ts';
 import { createGatewayRoutes, startGateway } from '../features/gateway/index.ts';
@@ -20,11 +19,7 @@ import {
 } from '../features/kubernetes/network-policy/index.ts';
 import { startMembership, startRejoining } from '../features/membership/index.ts';
 import { startMulticast } from '../features/multicast/index.ts';
-import {
-  listNonClients,
-  loadPublications,
-  startPublications,
-} from '../features/publications/index.ts';
+import { loadPublications, startPublications } from '../features/publications/index.ts';
 import type { HostContext, MeshContext } from '../host/context.ts';
 import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.ts';
 import type { ResetReply } from '../lib/api/router-client.ts';
@@ -81,7 +76,6 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const changeIdentity = (change: IdentityChange) => lifecycle.changeIdentity(change, hostContext);
 
   // 2. Take over the state and the bridge. Saved rules apply before any frame is forwarded.
-  const enforcement = new Enforcement(hostContext);
   // This runs after the data plane has stopped. In a take-over, the data plane keeps running.
   base.scope.add('DNS redirect', async () => {
     if (!base.linger.isHandingOver) await host.removeDnsRedirect();
@@ -102,7 +96,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   store.load();
   await removeStaleTables(hostContext);
   const hadFirewall = await host.setUpBridge({ isTapHandedOver });
-  await enforcement.start();
+  const enforcement = await Enforcement.start(hostContext);
   // If no previous router has set up this host, a slow startup does not interrupt any traffic.
   if (!hadFirewall) await host.setUpFirewall();
   if (!isTapHandedOver) await dataPlane.open();
@@ -122,20 +116,10 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const survey = new SurveyService(context);
   const docker = await startDocker(context, context.linger);
   const { sleeve } = dataPlane;
-  const { lans } = gateway;
-  const listLans = () => facts.approvedLans.value;
   const published = loadPublications(context);
-  const listPublications = () => published?.listWithAddresses() ?? [];
-  const { rules, portRules } = startAccess(
-    {
-      ...{ ...context, sleeve, lans, listLans, docker, listPublications },
-      listPlacedNames: () => (context.members ? listPlacedNames(context.members) : []),
-      listNonClients: () => listNonClients(context),
-    },
-    enforcement,
-  );
-  const publications = startPublications({ ...context, sleeve, portRules }, published);
-  context.register({ routes: createGatewayRoutes(gateway, rules) });
+  startAccess({ ...context, sleeve }, enforcement);
+  const publications = startPublications({ ...context, sleeve }, published);
+  context.register({ routes: createGatewayRoutes(gateway) });
   startMembership(context);
 
   // 4. Replace the old data plane (the pause begins), and connect to the peers (the pause ends).

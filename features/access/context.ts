@@ -1,16 +1,14 @@
 /** The contexts of access rules and grants, and what they say about the identities of hosts. */
 
-import { type DnsNameEntry, isLiveNameEntry } from '../../dns/name-entry.ts';
+import type { DnsNameEntry } from '../../dns/name-entry.ts';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
 import type { HostContext } from '../../host/context.ts';
-import type { RoutedNetwork } from '../../host/filter/filter-rule.ts';
-import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../lib/core/containers.ts';
 import { toDnsLabel } from '../../lib/core/domain-name.ts';
-import type { Cidr, Ip } from '../../lib/core/ip.ts';
-import { cidrsOverlap, toHostCidr } from '../../lib/core/ip.ts';
+import { cidrContains, type Ip, toHostCidr } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { NameService } from '../../workloads/names/name-service.ts';
+import type { FactsContext, FeatureFacts } from '../facts.ts';
 import { NO_PUBLISHED_PORTS, type PublishedPorts, toRulePorts } from './rules/published-ports.ts';
 import type { AllowRuleIdentity } from './rules/rule.ts';
 import type { AccessState } from './state.ts';
@@ -18,84 +16,11 @@ import type { AccessState } from './state.ts';
 /** What exists when enforcement starts, which is before the mesh and DNS do. */
 export type EnforcementContext = HostContext<unknown, AccessState>;
 
-/** One end of a publication of features/publications. */
-interface PublicationEnd {
-  readonly host: PeerName;
-  /** The name of the host's container, if that is the target. */
-  readonly workload?: string | undefined;
-  readonly ports: {
-    readonly protocol: 'tcp' | 'udp';
-    readonly first: number;
-    readonly last: number;
-  };
-}
-
-/** A Docker network as one host has published it. */
-interface DockerEntry {
-  readonly origin: PeerName;
-  readonly network: string;
-  readonly kind: string;
-  readonly subnet: Cidr;
-}
-
-/** The DNS names, without the domain, that the rules use as sources, and all that they use. */
-export interface RuleNames {
-  readonly sources: readonly string[];
-  readonly all: readonly string[];
-}
-
-export interface AccessContext
-  extends FeatureContext<unknown, AccessState & { readonly isExitNode: boolean }> {
+export interface AccessContext extends FeatureContext<unknown, AccessState>, FactsContext {
   readonly sleeve: Pick<
     SleeveTransport,
     'status' | 'setWorkerGate' | 'onWorkerRefused' | 'setAddressGuard' | 'onAddressRefused'
   >;
-  listPublications(): readonly {
-    readonly server: PublicationEnd;
-    readonly target: PublicationEnd;
-    readonly workloadAddress?: Ip | null;
-    /** The IPv4 address of the target, whether that is a host or a container. */
-    readonly address: Ip | null;
-    /** Whether the clients need no rule. */
-    readonly admitsClients?: boolean | undefined;
-    /** The target of the rule that an earlier release has added for the publication. */
-    readonly ruleTarget?: string | undefined;
-  }[];
-  /** Lists the networks whose addresses never belong to a client of a published port. */
-  listNonClients(): readonly Cidr[];
-  /** Lists the name of each placed service of features/docker, once for each of its hosts. */
-  listPlacedNames(): readonly { readonly name: string; readonly host: PeerName }[];
-  /** The approved networks of features/gateway, each with its approved gateways. */
-  readonly listLans: () => readonly {
-    readonly cidr: Cidr;
-    readonly gateways: readonly PeerName[];
-  }[];
-  /** The LAN routes of features/gateway. */
-  readonly lans: {
-    readonly plan: { readonly routedNetworks: readonly RoutedNetwork[] };
-    readonly directory: {
-      /** Returns whether a host is an approved gateway for the LAN that contains an address. */
-      isGatewayFor(host: PeerName, address: Ip): boolean;
-      /** Returns the LANs that each gateway offers, in CIDR notation. */
-      listOffers(): ReadonlyMap<PeerName, readonly string[]>;
-    };
-  };
-  readonly docker: {
-    hasLostLease(port: string, workloadId: string): boolean;
-    readonly directory: {
-      readonly claims: readonly DockerEntry[];
-      /** Lists the containers whose hosts lack a grant. */
-      listUngranted(): { host: PeerName; subject: string; address: string | null }[];
-      listOwnSubjects(): string[];
-      subscribe(listener: () => void): void;
-      listClosedNetworks(host: PeerName): readonly {
-        readonly name: string;
-        readonly subnet: Cidr;
-        readonly addresses: readonly Ip[];
-        readonly macs: { readonly first: number; readonly last: number } | null;
-      }[];
-    };
-  } | null;
   /** Returns whether a workload's names were lost or refused. */
   hasUnknownNames(id: string): boolean;
 }
@@ -120,12 +45,14 @@ export function listHostAddresses({ host, hostDeps }: EnforcementContext): Ip[] 
 }
 
 /** Returns the DNS entries that hold the IPv4 addresses of hosts. */
-export const listHostEntries = ({ names }: AccessContext): DnsNameEntry[] =>
-  [...(names?.table.all() ?? [])].filter(
-    (entry) =>
-      entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID &&
-      entry.type === 'A' &&
-      isLiveNameEntry(entry),
+export const listHostEntries = ({ names }: AccessContext): DnsNameEntry[] => [
+  ...(names?.table.listHostEntries() ?? []),
+];
+
+/** Returns whether a host is an approved gateway for a LAN that contains an address. */
+export const isGatewayFor = (host: PeerName, address: Ip, facts: FeatureFacts): boolean =>
+  facts.approvedLans.value.some(
+    ({ cidr, gateways }) => gateways.includes(host) && cidrContains(cidr, address),
   );
 
 /**
@@ -138,8 +65,7 @@ export function readPublishedPorts(
   isLocalOnly: boolean,
 ): PublishedPorts {
   if (context === null) return NO_PUBLISHED_PORTS;
-  const targets = context
-    .listPublications()
+  const targets = context.facts.publications.value
     .filter(({ admitsClients }) => admitsClients)
     .filter(({ target }) => !isLocalOnly || target.host === context.localPeer)
     .flatMap(({ address, target }) =>
@@ -149,16 +75,5 @@ export function readPublishedPorts(
     );
   return targets.length === 0
     ? NO_PUBLISHED_PORTS
-    : { targets, nonClients: context.listNonClients() };
+    : { targets, nonClients: context.facts.nonClients.value };
 }
-
-export type GrantsContext = AccessContext & {
-  readonly enforcement: { readonly ruleNames: RuleNames };
-};
-
-/**
- * A subnet within the allocation range is not guarded, because any workload may get an address
- * there.
- */
-export const isGuardedNetwork = ({ kind, subnet }: DockerEntry, { ipam }: AccessContext): boolean =>
-  kind !== 'open' && !(ipam && cidrsOverlap(subnet, ipam.universe));

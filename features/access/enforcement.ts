@@ -1,96 +1,186 @@
 /**
- * Turns the saved rules and the grants into one plan for the reconciler. This is the only part of
- * the feature that starts before the mesh and DNS exist.
+ * Joins the steps of a rule's way into one plan for the reconciler. Each step is a fact that reads
+ * only earlier ones. This is the only part of the feature that starts before the mesh and DNS exist.
  *
- *   rules ─▶ grants hide records, and guard addresses ─▶ names ─▶ tables ─▶ the gate relies on them
+ *   signed rules ─▶ saved rules ─▶ grants ─▶ names ─▶ tables ─▶ the gate
  */
 
 import type { DnsEntryFilter } from '../../dns/name-registry.ts';
 import { TABLES } from '../../host/firewall/layout.ts';
-import type { LinkState } from '../../host/linux/link-state.ts';
-import { addFormerPlanner, type FormerPlan } from '../../host/reconciler/former-planner.ts';
-import type { KernelPlan, PlanState } from '../../host/reconciler/kernel-plan.ts';
-import { ROOT_DOMAIN } from '../../lib/core/domain-name.ts';
+import { type KernelPlan, lastAppliedPlan } from '../../host/reconciler/kernel-plan.ts';
+import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { errorText } from '../../lib/core/errors.ts';
-import { noteChange } from '../../lib/core/io/commit-barrier.ts';
-import { OPERATION_FAILED } from '../../lib/core/problems.ts';
-import { truncateText } from '../../lib/core/untrusted-text.ts';
+import { dependOn, derive, type Fact, Memory, OwnedFact, untracked } from '../../lib/core/facts.ts';
 import type { WorkloadRules } from '../../workloads/names/name-service.ts';
 import {
   type AccessContext,
   type EnforcementContext,
-  hasDns,
-  type RuleNames,
+  getHostIdentity,
   readPublishedPorts,
+  type WithDns,
 } from './context.ts';
-import type { AdminGate } from './guards/admin-gate.ts';
-import type { GrantService } from './guards/grant-service.ts';
+import { type GuardedAddresses, indexAddresses } from './guards/guarded-names.ts';
 import { DenialCounter } from './metrics.ts';
-import { RuleNameTracker } from './names/rule-name-tracker.ts';
-import {
-  type AllowRule,
-  FLAT_RULE,
-  formatAllowCommand,
-  formatAllowRule,
-  isFlatRule,
-  listRuleNames,
-  parseAndSortRules,
-} from './rules/rule.ts';
+import { type BridgePorts, nextBridgePorts, recordLostVmNames } from './names/bridge-ports.ts';
+import type { LocalNameHolders } from './names/local-names.ts';
+import { createOfflineFacts, type NameFacts } from './names/name-facts.ts';
+import type { NoticesByHost } from './names/rule-name-notices.ts';
+import { RuleNames } from './names/rule-names.ts';
 import { createRuleFault, type RuleFault } from './rules/rule-faults.ts';
-import { listSavedRules, type RuleSource } from './rules/rule-source.ts';
+import type { RuleArrival } from './rules/rule-source.ts';
+import { parseSavedRules, type SavedRules } from './rules/saved-rules.ts';
 import { BlockedFlowHistory } from './tables/blocked-flow-history.ts';
-import { recordLostVmNames, updateLostVmNames } from './tables/bridge-port-tracker.ts';
+import {
+  type BridgePort,
+  compileAllowTables,
+  listProtectedTargets,
+} from './tables/compile-nft-tables.ts';
 import { DnsAdmissionTracker } from './tables/dns-exception-rules.ts';
-import { RuleTables } from './tables/rule-tables.ts';
+import { describeHost } from './tables/table-input.ts';
+import { TableSupport } from './tables/table-support.ts';
 
-const MAX_TEXT_CHARS = 300;
-
-interface AccessPlan extends KernelPlan {
-  readonly tables: NonNullable<KernelPlan['tables']>;
+/** What the data plane must know about a version of the tables. */
+interface Reliance {
+  /** The addresses that the tables may trust, because only their owners can use them. */
+  readonly guardedAddresses: GuardedAddresses;
   /** The addresses and networks for which the tables accept only what a rule allows. */
   readonly protectedTargets: readonly string[];
-  /** The guarded addresses that the tables no longer trust. */
-  readonly releasable: readonly string[];
 }
 
-/** The parts of the feature that exist once the mesh does, in a network with a password. */
-interface MemberParts {
-  readonly source: Pick<RuleSource, 'check'>;
-  readonly grants: GrantService | null;
-  readonly gate: AdminGate;
+interface AccessPlan extends KernelPlan, Reliance {
+  readonly tables: NonNullable<KernelPlan['tables']>;
+}
+
+/** What the tables get from the mesh. Each function reads facts. */
+export interface NetworkInput {
+  readonly arrival: () => RuleArrival;
+  readonly guardedAddresses?: (() => GuardedAddresses) | undefined;
+  /** Omitted if there is no password or no DNS. */
+  readonly named?: {
+    readonly context: WithDns<AccessContext>;
+    readonly facts: NameFacts;
+    readonly notices: Fact<NoticesByHost>;
+  };
 }
 
 export class Enforcement implements WorkloadRules {
-  readonly names: RuleNameTracker;
+  readonly names: RuleNames;
+  readonly plan: ReconciledPlan<AccessPlan>;
   readonly denials = new DenialCounter();
   readonly blockedFlows = new BlockedFlowHistory(this.denials);
   readonly dnsAdmission = new DnsAdmissionTracker();
-  /** Whether `FLAT_RULE` is saved. It has no part in the tables. */
-  isFlat = false;
-  /** The saved rules that restrict a target, sorted. */
-  rules: readonly AllowRule[] = [];
-  /** The DNS names in the rules: those that are sources, and all of them. */
-  ruleNames: RuleNames = { sources: [], all: [] };
-  /** The ports of the VMs whose names were lost, as of the last `check`. */
-  lostVmPorts: readonly LinkState[] = [];
-  /** Null if there are no rules, or this host is exempt. */
-  tables: RuleTables | null = null;
   readonly #context: EnforcementContext;
-  /** Null until `start` is called. */
-  #plan: FormerPlan<AccessPlan> | null = null;
-  /** Until `connect` is called, no names are known. */
-  #network: AccessContext | null = null;
-  #parts: MemberParts | null = null;
-  /** What the kernel's tables protect now, and will still protect after their next update. */
-  #protectedTargets: readonly string[] = [];
-  /** Whether the kernel's tables are the previous router's, and no saved rule explains them. */
-  #hasOrphanedTables = false;
+  /** What the previous router has saved about its tables. */
+  readonly #inherited: Reliance;
+  /** Whether there were tables but no saved rules at the start, so that `state.json` was lost. */
+  readonly #hadOrphanedTables: boolean;
+  readonly #network = new OwnedFact<NetworkInput>({ arrival: () => 'pending' }, Object.is);
+  /** Null while there are neither rules nor tables. */
+  readonly #support = new OwnedFact<TableSupport | null>(null, Object.is);
+  readonly #hasConntrackLabels = new OwnedFact(true);
+
+  readonly #rules = derive(() => parseSavedRules(this.#context.store.state.signedRules), Object.is);
+  readonly #isEnforcing = derive(() => this.rules.restricting.length > 0 && !this.exemption);
+  readonly #inheritsTables = derive((): boolean => {
+    const { state } = this.plan;
+    return state.kind === 'inherited' && state.hasTables;
+  });
+  /** The previous tables stay until the rules and names from other hosts have arrived. */
+  readonly #isProvisional = derive(() => !this.exemption && this.#arrival === 'pending');
+  readonly #ports = new Memory<BridgePorts | null>(null, (previous) =>
+    this.isEnforcing ? nextBridgePorts(previous, this.#context, this.#named) : null,
+  );
+  readonly #holders = derive(() => this.#listHolders(), Object.is);
+  readonly #host = derive(() => {
+    const ports = this.#ports.value;
+    return ports && describeHost(this.#context, this.#named, ports, this.names);
+  });
+  readonly #tables = derive(() => this.#compile(), Object.is);
+
+  /**
+   * Starts enforcing the saved rules. Call this after the bridge has been created and before any
+   * frame is forwarded. If rules exist and the host has rebooted, traffic to all workloads is
+   * blocked until `connect` is called.
+   */
+  static async start(context: EnforcementContext): Promise<Enforcement> {
+    const enforcement = new Enforcement(context);
+    // A rejection is reported through `fault`.
+    if (!enforcement.#inheritsTables.value) await enforcement.plan.commit().catch(() => {});
+    return enforcement;
+  }
 
   constructor(context: EnforcementContext) {
+    const { store, scope, host } = context;
     this.#context = context;
-    this.names = new RuleNameTracker(context, (purpose) =>
-      readPublishedPorts(this.#network, purpose === 'enforce'),
-    );
+    const hasRules = this.rules.restricting.length > 0;
+    const offline = createOfflineFacts(context);
+    this.names = new RuleNames({
+      store,
+      rules: () => this.rules.restricting,
+      facts: () => this.#network.value.named?.facts ?? offline,
+      holders: () => this.#holders.value,
+      notices: () => this.#network.value.named?.notices.value ?? [],
+      published: (isLocalOnly) => readPublishedPorts(this.#named, isLocalOnly),
+    });
+    scope.add('rule tables', () => this.#support.value?.close());
+    this.plan = host.reconciler.add<AccessPlan>(scope, {
+      name: 'rules',
+      what: 'the access rules',
+      tables: TABLES.access,
+      plan: () => this.#computePlan(),
+      onApplied: ({ tables }) => this.dnsAdmission.handleApplied(tables),
+      adaptToError: (error) => this.#disableLabels(error),
+    });
+    const hasTables = this.#inheritsTables.value;
+    this.#inherited = {
+      guardedAddresses: indexAddresses(store.state.guardedAddresses),
+      protectedTargets: hasTables && hasRules ? store.state.protectedTargets : [],
+    };
+    this.#hadOrphanedTables = hasTables && !hasRules;
+    if (this.#hadOrphanedTables) recordLostVmNames(context);
+    // These are guards, so that no plan is written before what it has learnt is remembered.
+    this.plan.guard(() => {
+      this.#ports.keep();
+      this.names.save();
+    });
+    this.#followSupport(hasTables);
+  }
+
+  /** Call this before the mesh starts. */
+  connect(network: NetworkInput): void {
+    this.#network.value = network;
+  }
+
+  get rules(): SavedRules {
+    return this.#rules.value;
+  }
+
+  /** Whether this host should have tables. */
+  get isEnforcing(): boolean {
+    return this.#isEnforcing.value;
+  }
+
+  /** The bridge ports of local workloads and VMs, while there should be tables. */
+  get ports(): readonly BridgePort[] {
+    return this.#host.value?.ports ?? [];
+  }
+
+  /** The versions of the tables that the kernel may have now or after the current write. */
+  get versionsInKernel(): Reliance[] {
+    const { state, pending } = this.plan;
+    return [lastAppliedPlan(state) ?? this.#inherited, ...(pending === null ? [] : [pending])];
+  }
+
+  /** Whether the kernel's tables follow from the network's rules, and not from an earlier run's. */
+  get isUpToDate(): boolean {
+    const isInherited = this.isEnforcing && this.plan.state.kind === 'inherited';
+    return this.#arrival !== 'pending' && !isInherited;
+  }
+
+  /** Whether tables without saved rules keep filtering, because the rules may still return. */
+  get keepsOrphanedTables(): boolean {
+    if (!this.#hadOrphanedTables || this.exemption !== null || this.isEnforcing) return false;
+    return this.#inheritsTables.value && this.#arrival !== 'complete';
   }
 
   /** The reason why this host enforces no allow rules, or null if it enforces them. */
@@ -102,257 +192,120 @@ export class Enforcement implements WorkloadRules {
 
   /** Why the rules are not fully enforced on this host, or null if they are. */
   get fault(): RuleFault | null {
-    const state = this.#plan?.state;
-    if (state?.kind !== 'failed') return this.exemption ?? this.tables?.fault ?? null;
+    const { state } = this.plan;
+    if (state.kind === 'failed') {
+      const text = `the kernel rejected the nftables rules: ${errorText(state.error)}`;
+      return { code: 'nftables', text };
+    }
+    const cause = this.isEnforcing ? this.#bypassCause : null;
+    if (cause === null) return this.exemption;
     return {
-      code: 'nftables',
-      text: `the kernel rejected the nftables rules: ${errorText(state.error)}`,
+      code: 'bridge-netfilter',
+      text: `${cause}; as a result, existing connections are not closed, and protected workloads cannot receive UDP replies from other workloads`,
     };
-  }
-
-  /** All saved rules, as they are listed and exported. */
-  get allRules(): readonly AllowRule[] {
-    return this.isFlat ? [FLAT_RULE, ...this.rules] : this.rules;
-  }
-
-  /**
-   * Starts enforcing the rules that were saved on disk. Call this after the bridge has been created
-   * and before any frame is forwarded. If rules exist and the host has rebooted, traffic to all
-   * workloads is blocked until `connect` is called.
-   */
-  async start(): Promise<void> {
-    const { store, scope } = this.#context;
-    this.#loadRules();
-    scope.add('rule tables', () => this.tables?.close());
-    this.#plan = addFormerPlanner<AccessPlan>(this.#context, scope, {
-      name: 'rules',
-      what: 'the access rules',
-      tables: TABLES.access,
-      follows: 'interfaces',
-      // The previous tables stay until the names from other hosts have arrived.
-      isReady: (hasTables) =>
-        !hasTables || this.tables === null || this.#network?.hasWaitedForPeers() === true,
-      watch: () => this.#watch(),
-      guard: (state, next) => this.#guard(state, next),
-      plan: () => this.#computePlan(),
-      onApplied: (plan, previous) => this.#handleApplied(plan, previous),
-      adaptToError: (error) => this.tables?.disableLabels(error) ?? false,
-    });
-    const { state } = this.#plan;
-    if (state.kind !== 'inherited' || !state.hasTables) return await this.#settle();
-    if (this.rules.length > 0) this.#protectedTargets = store.state.protectedTargets;
-    // Tables without saved rules show that `state.json` was lost.
-    this.#hasOrphanedTables = this.rules.length === 0;
-    if (this.#hasOrphanedTables) recordLostVmNames(this.#context);
-  }
-
-  /** Subscribes to the network's rules, grants and names. Call this before the mesh starts. */
-  connect(network: AccessContext, parts: MemberParts | null): void {
-    const { names, workloads, workloadStore, authority, docker, env } = network;
-    this.#network = network;
-    this.#parts = parts;
-    env.health.watch(() =>
-      network.hasWaitedForPeers() && this.#keepsOrphanedTables
-        ? OPERATION_FAILED.create(
-            'rules',
-            "this host has no saved access rules and has not heard from every member, so the previous router's rules still apply and may block new workloads",
-            "connect this host to the other members, or replace those rules with 'weave allow'",
-          )
-        : null,
-    );
-    if (authority === null || parts === null) return;
-    authority.members.subscribe(() => this.#updateAll());
-    docker?.directory.subscribe(() => this.#updateGuards());
-    names?.table.subscribe((entry) => {
-      if (entry === null) return this.#updateAll();
-      if (parts.grants?.dependsOn(entry)) this.#updateGuards();
-      if (this.tables !== null && this.names.dependsOn(entry)) this.rebuild();
-    });
-    workloadStore.subscribe(() => {
-      if (this.tables !== null) this.rebuild();
-    });
-    workloads.subscribe({
-      handleContainer: ({ kind, id }) => {
-        if (kind === 'destroyed') this.names.localNames.forgetContainer(id);
-      },
-    });
-    this.#updateAll();
-    if (this.#plan !== null) this.#guard(this.#plan.state, null);
-  }
-
-  /** Schedules a new plan, because a port, an address or the meaning of a name has changed. */
-  rebuild(): void {
-    this.#plan?.update();
-    // The plan saves the protected names, but it may run on behalf of another request.
-    if (this.tables !== null) noteChange(this.#context.store);
-  }
-
-  /** Gives the gate its current openings now, instead of at the plan's next turn. */
-  updateGate(): void {
-    if (this.#plan !== null) this.#updateGate(this.#plan.state);
   }
 
   /** Stops updating. The nftables tables stay in the kernel and keep filtering. */
   async stop(): Promise<void> {
-    await this.#plan?.stop();
-  }
-
-  /** Call this every second. */
-  check(): void {
-    this.tables?.check();
-    this.lostVmPorts = updateLostVmNames(this.#context, this.#network?.vms ?? null);
+    await this.plan.stop();
+    this.#support.value?.close();
   }
 
   /** Opens a new workload's port to what the rules allow, once its DNS names are registered. */
   async admitWorkload(id: string): Promise<void> {
-    if (this.tables === null) return;
-    this.tables.handleWorkloadNamed(id, this.#network);
-    await this.commit();
-  }
-
-  /** Resolves once the tables match their current inputs. */
-  async commit(): Promise<void> {
-    if (this.tables === null) return;
-    this.rebuild();
-    // While the router starts, the plan may itself be waiting for this call to return.
-    if (this.#plan?.state.kind !== 'inherited') await this.#settle();
+    if (!this.isEnforcing) return;
+    const ports = this.#ports.kept;
+    if (ports !== null) this.#ports.kept = { ...ports, namedIds: [...ports.namedIds, id] };
+    // A rejection is reported through `fault`, and the port stays blocked.
+    await this.plan.settle().catch(() => {});
   }
 
   releaseNames(filter: DnsEntryFilter): boolean {
-    return this.names.handleRemove(filter);
+    return this.names.release(filter);
   }
 
   pinnedVmLabel(id: string): string | null {
-    return this.names.localNames.pinnedVmLabel(id);
+    return this.#context.store.state.ruleNames.vms.find(([vm]) => vm === id)?.[1] ?? null;
   }
 
-  handleWorkerRefused(packet: Uint8Array): void {
-    const evaluator = this.names.createEvaluator(this.rules, 'enforce');
-    const nowMs = this.#context.env.clock.nowMs();
-    this.blockedFlows.handleWorkerRefused(packet, evaluator, this.#domain, nowMs);
+  get #arrival(): RuleArrival {
+    return this.#network.value.arrival();
   }
 
-  /** Applies the rules in `state.json`. Call this whenever they change. */
-  applySavedRules(): void {
-    const { env } = this.#context;
-    const before = new Set(this.allRules.map(formatAllowRule));
-    this.#loadRules();
-    const domain = this.#domain;
-    this.blockedFlows.handleRulesChanged(
-      this.isFlat ? 'all' : () => this.rules.map((rule) => formatAllowCommand(rule, domain)),
-    );
-    const added = this.allRules.map(formatAllowRule).filter((text) => !before.delete(text));
-    const [addedText, removedText] = [added, [...before]].map((all) =>
-      truncateText(all.join(', '), MAX_TEXT_CHARS),
-    );
-    if (addedText || removedText)
-      env.log.info('allow rules changed', { added: addedText, removed: removedText });
-    this.#updateAll();
+  get #named(): WithDns<AccessContext> | null {
+    return this.#network.value.named?.context ?? null;
   }
 
-  get #domain(): string {
-    return this.#network?.names?.domain ?? ROOT_DOMAIN;
+  /** Why bridged packets bypass netfilter, or null if they do not. */
+  get #bypassCause(): string | null {
+    return this.#support.value?.netfilter.problem.value ?? null;
   }
 
-  #loadRules(): void {
-    const all = parseAndSortRules(listSavedRules(this.#context.store.state));
-    this.rules = all.filter((rule) => !isFlatRule(rule));
-    this.isFlat = all.length > this.rules.length;
-    this.ruleNames = {
-      sources: listRuleNames(this.rules, ['from']),
-      all: listRuleNames(this.rules),
+  /** Whether the previous router's tables are in force, and nothing needs computing yet. */
+  get #isWaiting(): boolean {
+    return this.#isProvisional.value && this.#inheritsTables.value;
+  }
+
+  #listHolders(): LocalNameHolders | null {
+    const [network, ports] = [this.#named, this.#ports.value];
+    if (network === null || ports === null || this.#isWaiting) return null;
+    const { addresses, labels } = getHostIdentity(network);
+    const isDetached = (id: string): boolean => {
+      dependOn(network.workloadStore);
+      return network.workloads.registry.isDetached(id);
     };
-    if (this.rules.length === 0 || this.exemption !== null) return;
-    this.tables ??= new RuleTables(this.#context, this.names, this.blockedFlows);
-    this.#hasOrphanedTables = false;
+    return { ...ports, host: { label: labels[0] ?? '', addresses }, isDetached };
   }
 
-  /** A rejection is reported through `fault`, and new ports stay blocked. */
-  async #settle(): Promise<void> {
-    await this.#plan?.commit().catch(() => {});
-  }
-
-  #updateAll(): void {
-    this.#parts?.grants?.invalidate();
-    this.rebuild();
-  }
-
-  #updateGuards(): void {
-    this.#parts?.grants?.invalidate();
-    this.#plan?.updateGuards();
-  }
-
-  /**
-   * Whether tables without saved rules must keep filtering, because `state.json` was lost and the
-   * rules may still return from the network.
-   */
-  get #keepsOrphanedTables(): boolean {
-    const network = this.#network;
-    if (!this.#hasOrphanedTables || this.exemption !== null) return false;
-    // A network without a password has no rules that could return.
-    return !(network?.authority === null ? network.hasWaitedForPeers() : network?.isSynced());
-  }
-
-  #watch(): unknown {
-    const network = this.#network;
-    const local = [this.#keepsOrphanedTables, this.tables?.watch(network)];
-    if (!network?.authority) return local;
-    const { authority, lans, names, host, mesh, store } = network;
-    const progress = [authority.isSynced(), network.hasWaitedForPeers()];
-    if (this.tables === null && authority.members.grants.byWorker.size === 0)
-      return [local, progress];
-    return [
-      local,
-      progress,
-      [network.listLans(), lans.plan.routedNetworks, lans.directory.listOffers()],
-      [host.exposedCidrs(), mesh.topology.self.nickname, store.state.isExitNode],
-      [names?.server.listening, network.listPublications(), mesh.admitsLegacyPeers()],
-    ];
-  }
-
-  #guard(state: PlanState<AccessPlan>, next: AccessPlan | null): void {
-    if (state.kind === 'applied') this.#protectedTargets = state.plan.protectedTargets;
-    if (next !== null) {
-      // The gate must stop relying on a rule before nftables loses it.
-      const kept = new Set(next.protectedTargets);
-      this.#protectedTargets = this.#protectedTargets.filter((each) => kept.has(each));
-    }
-    if (this.#parts === null || this.#context.scope.isStopping) return;
-    const { source, grants } = this.#parts;
-    source.check();
-    if (grants?.update()) this.rebuild();
-    this.#updateGate(state);
-  }
-
-  #updateGate(state: PlanState<AccessPlan>): void {
-    const isCurrent = state.kind !== 'inherited' || this.tables === null;
-    this.#parts?.gate.update(this.#protectedTargets, isCurrent);
+  #compile(): Pick<AccessPlan, 'tables' | 'protectedTargets'> {
+    const host = this.#isWaiting ? null : this.#host.value;
+    if (host === null) return { tables: [], protectedTargets: [] };
+    const kernel = {
+      hasBridgeConntrack: this.#bypassCause === null,
+      hasConntrackLabels: this.#hasConntrackLabels.value,
+    };
+    return {
+      tables: compileAllowTables(this.names.enforced, { ...host, ...kernel }),
+      protectedTargets: listProtectedTargets(this.names.enforced, host),
+    };
   }
 
   #computePlan(): AccessPlan | null {
-    if (this.#keepsOrphanedTables) return null;
-    const network = this.#network;
-    const grants = this.#parts?.grants;
-    // An address must be guarded before nftables trusts it.
-    grants?.update();
-    const releasable = grants?.listReleasable() ?? [];
-    if (this.tables === null || this.rules.length === 0)
-      return { tables: [], protectedTargets: [], releasable };
-    const named = network?.authority && hasDns(network) ? network : null;
-    return { ...this.tables.plan(this.rules, named), releasable };
+    if (this.keepsOrphanedTables) return null;
+    const guardedAddresses =
+      this.#network.value.guardedAddresses?.() ?? this.#inherited.guardedAddresses;
+    return { ...this.#tables.value, guardedAddresses, isProvisional: this.#isProvisional.value };
   }
 
-  #handleApplied({ tables, releasable }: AccessPlan, previous: AccessPlan | null): void {
-    const { config, hostDeps } = this.#context;
-    this.#parts?.grants?.release(releasable);
-    this.dnsAdmission.handleApplied(tables);
-    const hadTables = this.tables !== null || this.#hasOrphanedTables || previous?.tables.length;
-    if (tables.length > 0 || this.rules.length > 0 || !hadTables) return;
-    this.#hasOrphanedTables = false;
-    this.tables?.close();
-    this.tables = null;
-    this.names.clear();
-    const filter = { setBridge: config.bridge, filtersPackets: false };
-    if (this.exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
+  /** Keeps the kernel ready for tables from before the first one until after the last one. */
+  #followSupport(isInUse: boolean): void {
+    const { config, hostDeps, env } = this.#context;
+    const create = () =>
+      new TableSupport(this.#context, ({ payload, prefix }) =>
+        this.blockedFlows.handlePacket(payload, prefix, this.names.enforced, env.clock.nowMs()),
+      );
+    this.plan.guard(() => {
+      if (this.isEnforcing) {
+        isInUse = true;
+        this.#support.value ??= untracked(create);
+        return this.#support.value.prepare(this.ports);
+      }
+      if (!isInUse || lastAppliedPlan(this.plan.state)?.tables.length !== 0) return;
+      isInUse = false;
+      this.#support.value?.close();
+      this.#support.value = null;
+      const filter = { setBridge: config.bridge, filtersPackets: false };
+      if (this.exemption === null) hostDeps.ip.change(hostDeps.netns.host, [filter]);
+    });
+  }
+
+  /** Falls back to the conntrack mark if the kernel lacks CONFIG_NF_CONNTRACK_LABELS. */
+  #disableLabels(error: unknown): boolean {
+    if (!this.#hasConntrackLabels.value || !/not supported/i.test(errorText(error))) return false;
+    this.#hasConntrackLabels.value = false;
+    this.#context.env.log.warn(
+      'conntrack labels are unavailable; using the conntrack mark instead',
+    );
+    return true;
   }
 }

@@ -34,7 +34,7 @@ export type SavedRecord = z.infer<typeof savedRecordSchema>;
 export const formerNameSchema = z.object({ name: ruleNameSchema, address: ip });
 export type FormerName = z.infer<typeof formerNameSchema>;
 
-/** Everything that this host remembers about the names in its rules. See rule-name-tracker.ts. */
+/** Everything that this host remembers about the names in its rules. See names/rule-names.ts. */
 const ruleNamesSchema = z.object({
   /** The `weave dns-add` records that lead to a target, oldest first. */
   records: z.array(savedRecordSchema).default([]),

@@ -12,7 +12,7 @@ import {
   type Route,
 } from '../../lib/core/http/io/route-helpers.ts';
 import type { ExitNodeService } from './exit-node/exit-service.ts';
-import type { LanRouteService, PingRules } from './lan/route-service.ts';
+import type { LanRouteService } from './lan/route-service.ts';
 import { siteSchema } from './route-record.ts';
 
 const routeRequest = z.strictObject({
@@ -25,12 +25,15 @@ const routeRequest = z.strictObject({
 
 const useRequest = z.strictObject({ host: z.string().min(1).max(300) });
 
-export const createGatewayRoutes = (
-  { lans, exitNode }: { readonly lans: LanRouteService; readonly exitNode: ExitNodeService },
-  rules: PingRules | null,
-): Route[] => [
+export const createGatewayRoutes = ({
+  lans,
+  exitNode,
+}: {
+  readonly lans: LanRouteService;
+  readonly exitNode: ExitNodeService;
+}): Route[] => [
   createGetRoute(LanRouteEndpoints.list, () => lans.directory.list()),
-  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose(rules) }), {
+  createGetRoute(ROUTE_CHECK_ENDPOINT, async () => ({ checks: await lans.diagnose() }), {
     mayBlock: true,
   }),
   createPostRoute(LanRouteEndpoints.change, routeRequest, (request) => lans.change(request)),

@@ -14,9 +14,8 @@ import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { FactsContext } from '../facts.ts';
 import { listNonClientNetworks } from './family-plan.ts';
-import type { Ports, Publication, PublicationEnd } from './publication.ts';
+import type { Publication, PublicationEnd } from './publication.ts';
 import type { PublicationsState } from './state.ts';
-import type { PortAccess } from './verdict.ts';
 
 export interface PublicationsContext
   extends FeatureContext<unknown, PublicationsState>,
@@ -24,16 +23,6 @@ export interface PublicationsContext
   readonly sleeve: Pick<SleeveTransport, 'setPublishedPorts'>;
   /** Returns whether a workload's names were lost or refused. */
   hasUnknownNames(id: string): boolean;
-  /** The access rules of features/access. */
-  readonly portRules: {
-    judge(address: Ip, ports: Ports): PortAccess;
-    /** Resolves once this host's tables admit the clients of the current publications. */
-    commit(): Promise<void>;
-    /** Returns whether the rule `any TARGET:PORTS` exists. */
-    has(target: string, ports: Ports): boolean;
-    /** Removes that rule. Returns its text, or null without a change. */
-    remove(target: string, ports: Ports): Promise<string | null>;
-  } | null;
 }
 
 /** The context in a network that has a password. */

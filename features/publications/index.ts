@@ -18,8 +18,6 @@ import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.ts';
 import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.ts';
 import { VerdictBoard } from './verdict-board.ts';
 
-export { listNonClients } from './context.ts';
-
 /** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
 export function loadPublications(
   context: FeatureContext<unknown, PublicationsState> & FactsContext,

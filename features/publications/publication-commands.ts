@@ -77,7 +77,7 @@ export class PublicationCommands {
     // A rule that is stored for the former entry must still end with it.
     const ruleTarget = former?.ruleTarget;
     const publication =
-      ruleTarget && context.portRules?.has(ruleTarget, target.ports)
+      former && context.facts.publishedPortRules.value.get(former.text)?.storedRule
         ? this.#withText({ server, target, isDualStack: true, ruleTarget })
         : requested;
     const isNew = former?.text !== publication.text;
@@ -118,9 +118,12 @@ export class PublicationCommands {
     if (exact.length === 0) throw refusal(`${from} is not published; see 'weave publish'`);
     const active = exact.flatMap(({ publication, isActive }) => (isActive ? publication : []));
     const texts = active.map(({ text }) => text);
+    const portRules = this.#context.facts.publishedPortRules.value;
     this.#publications.sign({ remove: texts });
     const owner = active.find((each) => each.ruleTarget && !this.#findRuleOwner(each.target));
-    const rule = owner ? await this.#removeRule(owner) : null;
+    const storedRule = owner && portRules.get(owner.text)?.storedRule;
+    if (storedRule) members.setPolicies(storedRule.removal);
+    const rule = storedRule?.line ?? null;
     const states = await repeatWhile(
       () => this.#channel.askServers(exact.map(({ publication }) => publication)),
       (results) => results.some((state) => state !== null && state.isApplied !== false),
@@ -137,11 +140,6 @@ export class PublicationCommands {
   /** Finds a publication that has added the rule for a target's ports. Several can share it. */
   #findRuleOwner(target: PublicationEnd): Publication | undefined {
     return this.#publications.list().find((it) => it.ruleTarget && isSameEnd(it.target, target));
-  }
-
-  async #removeRule({ ruleTarget, target }: Publication): Promise<string | null> {
-    const { portRules } = this.#context;
-    return ruleTarget && portRules ? await portRules.remove(ruleTarget, target.ports) : null;
   }
 
   #withText(parts: Omit<Publication, 'text'>): Publication {

@@ -85,7 +85,8 @@ export class PublicationTester {
     const service = this.#service;
     // This blocks a new proxy, or unblocks the port of one that has exited.
     service.hostListeners.rescan();
-    await Promise.all([service.commit().catch(() => {}), this.#context.portRules?.commit()]);
+    // The access rules must admit the clients of the current publications too.
+    await Promise.allSettled([service.commit(), this.#context.host.reconciler.commit()]);
     // A probe that the rules refuse would appear among the denied connections.
     const open = publications.filter((each) => this.#judgeAccess(each) === 'open');
     const others = publications.filter((each) => !open.includes(each));
@@ -113,9 +114,8 @@ export class PublicationTester {
     return this.#histories.getOrInsertComputed(text, () => ({ 4: { ...empty }, 6: { ...empty } }));
   }
 
-  #judgeAccess({ target }: Publication): PortAccess {
-    const address = this.#service.addresses.find(target, 4);
-    return (address && this.#context.portRules?.judge(address, target.ports)) ?? 'open';
+  #judgeAccess({ text }: Publication): PortAccess {
+    return this.#context.facts.publishedPortRules.value.get(text)?.access ?? 'open';
   }
 
   #judgeInside(test: Omit<Case, 'finding'>, before: CounterReader, after: CounterReader): Finding {

@@ -114,10 +114,11 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
    * just before and after the kernel is changed, so it can keep the data plane safe with both
    * `state` and `pending`. It must be synchronous, and while it throws, no plan is written.
    */
-  guard(update: () => void): void {
+  guard(update: () => void): Follower {
     const guard = this.#deps.env.scheduler.follow(`the guards of ${this.#planner.what}`, update);
     this.#guards.push(guard);
     guard.catchUp();
+    return guard;
   }
 
   /**

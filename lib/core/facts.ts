@@ -114,6 +114,64 @@ export function derive<T>(compute: () => T, isSame: Comparison<T> = isDeepStrict
   };
 }
 
+/**
+ * Derives one fact for each of the keys, so that a change costs only the keys that it concerns. The
+ * value for any other key is computed on each call.
+ */
+export function deriveEach<Key, Value>(
+  keys: Fact<Iterable<Key>>,
+  compute: (key: Key) => Value,
+): (key: Key) => Value {
+  let before = new Map<Key, Fact<Value>>();
+  const facts = derive(() => {
+    const now = new Map<Key, Fact<Value>>();
+    for (const key of keys.value) now.set(key, before.get(key) ?? derive(() => compute(key)));
+    before = now;
+    return now;
+  }, Object.is);
+  return (key) => {
+    const fact = facts.value.get(key);
+    return fact === undefined ? compute(key) : fact.value;
+  };
+}
+
+/**
+ * A fact that follows from other facts and from its own past. Reading it remembers nothing, because
+ * a reader may run in the middle of a change. One follower calls `keep`.
+ */
+export class Memory<T> implements Fact<T> {
+  readonly #next: Fact<T>;
+  #kept: T;
+
+  /** @param next A pure function of facts. While they stay, it must return its own result again. */
+  constructor(first: T, next: (previous: T) => T) {
+    this.#kept = first;
+    this.#next = derive(() => {
+      dependOn(this);
+      return next(this.#kept);
+    });
+  }
+
+  get value(): T {
+    return this.#next.value;
+  }
+
+  /** The past from which `value` follows. It is no fact, but setting it changes `value`. */
+  get kept(): T {
+    return this.#kept;
+  }
+
+  set kept(value: T) {
+    this.#kept = value;
+    announce(this);
+  }
+
+  keep(): T {
+    this.#kept = this.value;
+    return this.#kept;
+  }
+}
+
 /** A fact that is declared where its readers find it, and that one writer derives. */
 export class ProvidedFact<T> implements Fact<T> {
   readonly #fallback: T;

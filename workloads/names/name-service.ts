@@ -54,8 +54,6 @@ const PEER_SYNC_TIMEOUT_MS = 30_000;
 export interface WorkloadRules {
   /** Applies a workload's rules. An attach or a DHCP reply waits for this. */
   admitWorkload(id: string): Promise<void>;
-  /** Schedules an update of the rules, because a port, an address or a name has changed. */
-  rebuild(): void;
   /**
    * Is called when an operator removes names, even if no registered name matches the filter.
    * Returns whether the rules have released a name.
@@ -368,7 +366,6 @@ export class NameService {
   /** Removes the DNS records for addresses that were detached from a workload. */
   handleWorkloadDetached(id: string, cidrs: readonly string[]): void {
     this.#workloadRegistrar.handleDetached(id, cidrs);
-    this.#rules?.rebuild();
   }
 
   /**
@@ -394,7 +391,6 @@ export class NameService {
     for (const record of this.#addressesOf(hidden).map(parseAddressRecord)) {
       this.#names.remove({ containerId: EXPOSED_HOST_OWNER_ID, record });
     }
-    this.#rules?.rebuild();
     await this.server.handleExposureChanged();
   }
 

@@ -38,7 +38,6 @@ export function decodeConfirmationMessage(payload: Uint8Array): Message {
 
 export class ChangeConfirmer {
   readonly #context: AccessContext;
-  readonly #publishFault: () => void;
   readonly #sender: GossipSender;
   /** The IDs of the latest trust records that this host has signed. */
   #signed: readonly string[] = [];
@@ -48,9 +47,8 @@ export class ChangeConfirmer {
   #openQuestions = 0;
 
   /** Registers the gossip channel, so the mesh must not have started yet. */
-  constructor(context: AccessContext, publishFault: () => void) {
+  constructor(context: AccessContext) {
     this.#context = context;
-    this.#publishFault = publishFault;
     context.members?.subscribe(({ records, source }) => {
       if (source === 'local')
         this.#signed = [...this.#signed, ...records.map(({ id }) => id)].slice(-MAX_TRUST_RECORDS);
@@ -104,7 +102,8 @@ export class ChangeConfirmer {
     );
     this.#openQuestions -= 1;
     if (this.#context.scope.isStopping) return;
-    this.#publishFault();
+    // The answer must cover the records that follow from the plans.
+    this.#context.env.scheduler.catchUp();
     this.#send(to, { id: question.id, isApplied, version: this.#versionOf(localPeer) });
   }
 

@@ -58,9 +58,10 @@ export function checkNewRule(
 }
 
 const isKnown = (name: string, evaluator: RuleEvaluator, known: KnownTargets): boolean =>
-  [...evaluator.namedTargets, ...evaluator.namedSources].includes(name) ||
-  known.allNames().has(name) ||
+  evaluator.rulesByTarget.has(name) ||
+  evaluator.sources.has(name) ||
   isTargetMatched(name, evaluator, known) ||
+  known.allNames().has(name) ||
   known.findLastHost(name) !== null;
 
 /** Returns the name in each Compose project that has it, or else the closest spelling. */

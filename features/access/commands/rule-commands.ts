@@ -8,16 +8,19 @@ import type {
   RuleFileRequest,
 } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
-import { commitChanges } from '../../../lib/core/io/commit-barrier.ts';
+import { commitChanges, noteChange } from '../../../lib/core/io/commit-barrier.ts';
 import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import { getHostIdentity, listHostEntries, type WithDns } from '../context.ts';
 import { type CommandContext, KnownTargets } from '../explain/known-targets.ts';
+import { judgePorts } from '../explain/shared-facts.ts';
 import { findUnmatchedEnds, findUnmatchedRules } from '../explain/unmatched-rules.ts';
 import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import { listIncomingTcpConnections } from '../rules/incoming-connections.ts';
+import { sharePorts, toOpeningRule, toRulePorts } from '../rules/published-ports.ts';
 import {
   type AllowRule,
   type AllowRuleIdentity,
+  ANY_SOURCE_KEYWORD,
   DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   formatAllowCommand,
@@ -37,7 +40,6 @@ import {
 import { createRuleFault } from '../rules/rule-faults.ts';
 import type { RuleChange } from '../rules/rule-source.ts';
 import { checkNewRule } from './check-new-rule.ts';
-import { judgePorts, listYieldingRules, toOpeningRule } from './published-port-rules.ts';
 
 export class RuleCommands {
   readonly #context: WithDns<CommandContext>;
@@ -59,15 +61,14 @@ export class RuleCommands {
     isDryRun = false,
   }: AllowRuleChangeRequest): Promise<AllowRuleChangeReply> {
     const { enforcement, source } = this.#context;
-    source.check();
     const rule =
       action === 'add' ? this.#createRuleParser()(from, to) : this.#parseRuleToRemove(from, to);
     const change = { text: formatCanonicalRule(rule), isActive: action === 'add' };
-    const yielding = (change.isActive ? listYieldingRules(rule, this.#context) : []).map(
+    const yielding = (change.isActive ? this.#listYieldingRules(rule) : []).map(
       formatCanonicalRule,
     );
     const listOthers = (): AllowRule[] =>
-      enforcement.rules.filter(
+      enforcement.rules.restricting.filter(
         (other) => ![change.text, ...yielding].includes(formatCanonicalRule(other)),
       );
     if (source.isNeeded(change) && change.isActive && listOthers().length >= MAX_RULES) {
@@ -87,7 +88,7 @@ export class RuleCommands {
       text: formatCanonicalRule(each),
       isActive: true,
     }));
-    const withdrawn = enforcement.rules
+    const withdrawn = enforcement.rules.restricting
       .map(formatCanonicalRule)
       .flatMap((text) => (yielding.includes(text) ? { text, isActive: false } : []));
     const changes = source.isNeeded(change) ? [change, ...closing, ...withdrawn] : [];
@@ -96,7 +97,7 @@ export class RuleCommands {
     const granted = isDryRun ? [] : await this.#commit(changes);
     const evaluator = this.#createEvaluator();
     const known = new KnownTargets(this.#context);
-    const remaining = enforcement.allRules.filter(({ to }) => to === rule.to);
+    const remaining = enforcement.rules.all.filter(({ to }) => to === rule.to);
     const isClosed = remaining.length === 1 && remaining[0]?.from === DENY_ALL_SOURCE_KEYWORD;
     return {
       ...effect,
@@ -120,7 +121,6 @@ export class RuleCommands {
    */
   async applyFile({ text, mode }: RuleFileRequest): Promise<RuleFileReply> {
     const { source, authority } = this.#context;
-    source.check();
     this.#assertAllRulesParsed();
     const rules = parseRuleFile(text, this.#createRuleParser());
     if (mode !== 'check') authority.assertAdmin();
@@ -144,13 +144,23 @@ export class RuleCommands {
    */
   exportFile(): string {
     this.#assertAllRulesParsed();
-    return formatRuleFile(this.#context.enforcement.allRules, this.#context.names.domain);
+    return formatRuleFile(this.#context.enforcement.rules.all, this.#context.names.domain);
+  }
+
+  /** Lists the rules that earlier releases stored for publications, and that give way to a rule. */
+  #listYieldingRules({ from, to, ports }: AllowRule): AllowRule[] {
+    if (from === ANY_SOURCE_KEYWORD || ports === null) return [];
+    return this.#context.facts.publications.value
+      .flatMap(({ ruleTarget, target }) =>
+        ruleTarget === to ? toOpeningRule(to, target.ports) : [],
+      )
+      .filter((rule) => sharePorts(rule.ports, ports));
   }
 
   /** Returns `nobody TARGET` for each current target that has none of the remaining rules. */
   #listClosingRules(remaining: readonly AllowRule[]): AllowRule[] {
     const kept = new Set([EVERY_TARGET, ...remaining.map(({ to }) => to)]);
-    const targets = new Set(this.#context.enforcement.rules.map(({ to }) => to));
+    const targets = new Set(this.#context.enforcement.rules.restricting.map(({ to }) => to));
     return [...targets.difference(kept)].map(toClosingRule);
   }
 
@@ -186,22 +196,22 @@ export class RuleCommands {
   }
 
   /**
-   * Applies changes, and publishes the resulting faults, which the CLI reads next. Returns the new
-   * grants. A name that is already in a rule gets none, or any worker could wait for it.
+   * Applies changes, and returns the new grants. A name that is already in a rule gets none, or any
+   * worker could wait for it.
    */
   async #commit(changes: readonly RuleChange[]): Promise<string[]> {
-    const { source, enforcement, faults, grants } = this.#context;
+    const { source, enforcement, grants } = this.#context;
     const added = parseAndSortRules(
       changes.flatMap(({ text, isActive }) => (isActive ? text : [])),
     );
-    const known = new Set(enforcement.ruleNames.all);
+    const known = new Set(enforcement.rules.names);
     const granted = grants?.grantToHolders(
       listRuleNames(added.filter((rule) => !isFlatRule(rule))).filter((name) => !known.has(name)),
     );
     if (changes.length > 0) source.set(changes);
-    else enforcement.rebuild();
+    // An existing rule must not be confirmed while the kernel rejects it.
+    else noteChange(enforcement.plan);
     await commitChanges();
-    faults.update();
     return granted ?? [];
   }
 
@@ -277,10 +287,10 @@ export class RuleCommands {
   /** Lists the published ports that a change would close to all of their clients. */
   #listClosedPublications(before: RuleEvaluator, after: RuleEvaluator) {
     const { authority, localPeer, names } = this.#context;
-    return this.#context.listPublications().flatMap(({ address, target }) => {
+    return this.#context.facts.publications.value.flatMap(({ address, target }) => {
       const { host, workload, ports } = target;
       const isClosed = (evaluator: RuleEvaluator): boolean =>
-        address !== null && judgePorts(evaluator, address, ports) === 'closed';
+        judgePorts(evaluator, address, toRulePorts(ports)) === 'closed';
       if (!isClosed(after) || isClosed(before)) return [];
       const name = workload ?? authority.nicknameOf(host);
       const command = formatAllowCommand(toOpeningRule(name, ports), names.domain);
@@ -292,9 +302,9 @@ export class RuleCommands {
   }
 
   /** Creates an evaluator that predicts how each target's own host applies the rules. */
-  #createEvaluator(rules = this.#context.enforcement.rules): RuleEvaluator {
-    const restricting = rules.filter((rule) => !isFlatRule(rule));
-    return this.#context.enforcement.names.createEvaluator(restricting, 'predict');
+  #createEvaluator(rules?: readonly AllowRule[]): RuleEvaluator {
+    const { names } = this.#context.enforcement;
+    return rules ? names.predict(rules.filter((rule) => !isFlatRule(rule))) : names.predicted;
   }
 }
 

@@ -13,7 +13,8 @@ import { type AccessContext, getHostIdentity, type WithDns } from '../context.ts
 import type { Enforcement } from '../enforcement.ts';
 import type { AdminGate } from '../guards/admin-gate.ts';
 import type { GrantService } from '../guards/grant-service.ts';
-import { isHostAbsent, isStaticEntry } from '../names/target-record-trust.ts';
+import { isHostAbsent } from '../names/name-facts.ts';
+import { isStaticEntry } from '../names/target-record-trust.ts';
 import type { RuleFaultExchange } from '../rules/rule-faults.ts';
 import type { RuleSource } from '../rules/rule-source.ts';
 
@@ -112,7 +113,7 @@ export class KnownTargets {
     this.#idle ??= listIdleNames(this.#context);
     const host =
       this.absentHosts().get(endpoint) ??
-      this.ruleNames.lastHostOf(endpoint) ??
+      this.ruleNames.history.lastHosts.get(endpoint) ??
       this.#idle.get(endpoint);
     if (host === undefined) return null;
     return { name: authority.nicknameOf(host), isAbsent: isHostAbsent(mesh, host) };
@@ -144,18 +145,15 @@ function listIdleNames({ names, containers }: WithDns<AccessContext>): Map<strin
 function listKnownNames(context: CommandContext): Set<string> {
   const { mesh, enforcement } = context;
   const hosts = mesh.listPeers().map(({ nickname }) => toDnsLabel(nickname));
-  const local = enforcement.tables?.describePorts();
-  const self = getHostIdentity(context);
-  const selected = [self, ...(local?.ports ?? [])].flatMap(
-    (identity) => local?.evaluator.targetsOf(identity) ?? [],
-  );
+  const local = enforcement.isEnforcing ? [getHostIdentity(context), ...enforcement.ports] : [];
+  const selected = local.flatMap((identity) => enforcement.names.enforced.targetsOf(identity));
   return new Set([...hosts.filter((name) => name !== null), ...selected]);
 }
 
 function listKnownNetworks({
   config,
   names,
-  lans,
+  facts,
   host,
   hostDeps,
 }: WithDns<AccessContext>): Cidr[] {
@@ -163,7 +161,7 @@ function listKnownNetworks({
     .filter(isLiveNameEntry)
     .flatMap(({ data }) => parseIpOrNull(data) ?? [])
     .map(toHostCidr);
-  const offered = [...lans.directory.listOffers().values()].flat().map(parseCidr);
+  const offered = [...facts.offeredLans.value.values()].flat().map(parseCidr);
   const networks = [config.ipam?.universe ?? [], host.exposedCidrs(), offered].flat();
   return [...networks.flatMap((network) => hostDeps.ipv6Mapping.withDerived([network])), ...named];
 }

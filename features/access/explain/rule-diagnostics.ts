@@ -1,6 +1,6 @@
 /**
- * Explains what the access rules do, for `weave status`, `weave doctor`, `weave trace` and
- * `weave remove`. Nothing here changes the rules or the tables.
+ * Explains what the access rules do, for `weave status`, `weave doctor` and `weave trace`.
+ * Nothing here changes the rules or the tables.
  */
 
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
@@ -15,17 +15,15 @@ import {
 import { RequestError } from '../../../lib/core/errors.ts';
 import { type Ip, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../lib/core/problem.ts';
 import { SerialQueue } from '../../../lib/core/promises.ts';
 import { parseOrNull, truncateText } from '../../../lib/core/untrusted-text.ts';
 import { getHostIdentity, hasDns, listHostEntries } from '../context.ts';
 import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import { MAX_NAME_WARNINGS } from '../names/rule-name-notices.ts';
+import type { RuleNames } from '../names/rule-names.ts';
 import { isStaticEntry } from '../names/target-record-trust.ts';
-import {
-  DENY_ALL_SOURCE_KEYWORD,
-  formatAllowCommand,
-  formatAllowRule,
-  isNamedEndpoint,
-} from '../rules/rule.ts';
+import { DENY_ALL_SOURCE_KEYWORD, formatAllowCommand, formatAllowRule } from '../rules/rule.ts';
 import { createRuleFault } from '../rules/rule-faults.ts';
 import { type CommandContext, KnownTargets } from './known-targets.ts';
 import {
@@ -54,17 +52,17 @@ export class RuleDiagnostics {
   report(): AllowRulesReport | null {
     const { enforcement, source, faults, hasWaitedForPeers, env } = this.#context;
     const denied = enforcement.blockedFlows.list(env.clock.nowMs());
-    const hasRules = enforcement.rules.length > 0 || source.hasUnparsableRules;
-    if (!hasRules && !enforcement.isFlat && denied.length === 0) return null;
+    const hasRules = enforcement.rules.restricting.length > 0 || source.hasUnparsableRules;
+    if (!hasRules && !enforcement.rules.isFlat && denied.length === 0) return null;
     return {
-      rules: enforcement.allRules.map(formatAllowRule),
+      rules: enforcement.rules.all.map(formatAllowRule),
       origins: source.describeOrigins(),
       unmatched:
         hasDns(this.#context) && hasWaitedForPeers()
           ? findUnmatchedRules(this.#createEvaluator(), new KnownTargets(this.#context))
           : [],
       unenforced: hasRules ? faults.listUnenforcingHosts() : [],
-      nameWarnings: enforcement.names.listWarnings(),
+      nameWarnings: listNameWarnings(enforcement.names),
       denied,
     };
   }
@@ -75,15 +73,14 @@ export class RuleDiagnostics {
    */
   probeTargets(): Promise<RuleTargetProbeResult[]> {
     return this.#probeQueue.run('', async () => {
-      const { config, enforcement, localPeer, lans, host, hostDeps } = this.#context;
-      const { tables } = enforcement;
-      if (tables === null) return [];
-      const { ports, evaluator } = tables.describePorts();
+      const { config, enforcement, localPeer, facts, host, hostDeps } = this.#context;
+      if (!enforcement.isEnforcing) return [];
+      const [ports, evaluator] = [enforcement.ports, enforcement.names.enforced];
       // A port without carrier, such as that of a stopped VM, receives no frames at all.
       const links = hostDeps.ip.links(hostDeps.netns.host);
       const running = new Set(links.flatMap(({ index, carrier }) => (carrier ? index : [])));
       const self = getHostIdentity(this.#context);
-      const offered = (lans.directory.listOffers().get(localPeer) ?? []).map(parseCidr);
+      const offered = (facts.offeredLans.value.get(localPeer) ?? []).map(parseCidr);
       const targets = [
         { ...self, portIndex: null },
         ...listLanTargets(offered, evaluator),
@@ -95,19 +92,6 @@ export class RuleDiagnostics {
       const probes = planTargetProbes(targets, evaluator, sources, config.dns?.listen.clientPort);
       return await runTargetProbes(probes, this.#context);
     });
-  }
-
-  /** Returns a warning for each target name that would end if the given hosts were removed. */
-  describeRemoval(hosts: ReadonlySet<PeerName>): string[] {
-    if (hosts.size === 0) return [];
-    const { exemption, rules, names } = this.#context.enforcement;
-    const usesNames = rules.some(({ from, to }) => [from, to].some(isNamedEndpoint));
-    if (exemption !== null && usesNames) {
-      return [
-        `this host does not enforce access rules (${exemption.text}), so it cannot list the names that end with this removal, whose addresses then refuse all clients; run this command on an admin that enforces rules, or first check 'weave allow' and 'weave status dns' on a worker that does`,
-      ];
-    }
-    return names.describeRemoval(hosts, rules);
   }
 
   /**
@@ -175,7 +159,7 @@ export class RuleDiagnostics {
     // version cannot parse. That rule might allow or block the connection.
     if (this.#context.source.hasUnparsableRules)
       return { allowed: null, lines: [`unknown: ${createRuleFault('version').text}`] };
-    if (enforcement.rules.length === 0) return null;
+    if (enforcement.rules.restricting.length === 0) return null;
     const [source, target] = [from, to].map((end) => this.#addressOf(end)) as [Ip, Ip];
     // The target's host accepts its own names without a grant, but not those of other hosts.
     const evaluator = this.#createEvaluator(
@@ -244,17 +228,6 @@ export class RuleDiagnostics {
     return { allowed: false, lines };
   }
 
-  /** Returns whether the rules are known to block this host's pings to an address. */
-  blocksPing(address: Ip): boolean {
-    const { source, localPeer } = this.#context;
-    if (source.hasUnparsableRules) return false;
-    const own = listHostEntries(this.#context).find(({ origin }) => origin === localPeer);
-    if (own === undefined) return false;
-    const evaluator = this.#createEvaluator();
-    const ping = { from: own.data as Ip, protocol: 'ICMP', port: 0 } as const;
-    return !evaluator.evaluate(evaluator.identityAt(address), ping).isAllowed;
-  }
-
   #findAddress(end: string): Ip | null {
     const host = listHostEntries(this.#context).find(
       ({ origin }) => formatPeerName(origin) === end,
@@ -277,9 +250,25 @@ export class RuleDiagnostics {
    */
   #createEvaluator(ignoredSources: readonly string[] = []): RuleEvaluator {
     const { names, rules } = this.#context.enforcement;
-    const effective = rules.map((rule) =>
-      ignoredSources.includes(rule.from) ? { ...rule, from: DENY_ALL_SOURCE_KEYWORD } : rule,
+    if (ignoredSources.length === 0) return names.predicted;
+    return names.predict(
+      rules.restricting.map((rule) =>
+        ignoredSources.includes(rule.from) ? { ...rule, from: DENY_ALL_SOURCE_KEYWORD } : rule,
+      ),
     );
-    return names.createEvaluator(effective, 'predict');
   }
+}
+
+/** Returns the warnings about the names in rules, from this host and from its peers. */
+export function listNameWarnings(names: RuleNames): string[] {
+  const remote = names.remoteNotices.flatMap(([host, notices]) =>
+    notices
+      .flatMap(({ warning }) => warning ?? [])
+      .slice(0, MAX_NAME_WARNINGS)
+      .map(
+        (each) =>
+          `on ${names.facts.nicknameOf(host)}, ${formatProblem(names.describeWarning(each))}`,
+      ),
+  );
+  return [...names.problems.map(formatProblem), ...remote];
 }

@@ -118,8 +118,8 @@ export function listLanTargets(lans: readonly Cidr[], evaluator: RuleEvaluator):
     evaluator.targets.flatMap((to) => [
       ...evaluator.targetAddresses(to).filter((address) => cidrContains(lan, address)),
       ...evaluator
-        .networksOf(to)
-        .filter((network) => cidrsOverlap(network, lan))
+        .target(to)
+        .networks.filter((network) => cidrsOverlap(network, lan))
         .map((network) => addressAt(network.prefixLength > lan.prefixLength ? network : lan, 1)),
     ]),
   );
@@ -146,9 +146,7 @@ export function planTargetProbes(
     const { addresses, portIndex } = identity;
     const names = evaluator.targetsOf(identity);
     if (names.length === 0) return [];
-    const rulePorts = evaluator.rules.flatMap(({ to, ports }) =>
-      ports !== null && names.includes(to) ? ports.first : [],
-    );
+    const rulePorts = evaluator.rulesOf(identity).flatMap(({ ports }) => ports?.first ?? []);
     const ports = [...new Set([...rulePorts, ...OTHER_PORTS])].filter((port) => port !== dnsPort);
     const onePerFamily = new Map(
       addresses.toReversed().map((address) => [ipFamily(address), address]),

@@ -8,7 +8,9 @@ import type { UnmatchedRule } from '../../../lib/api/allow-and-route-endpoints.t
 import { cidrsOverlap } from '../../../lib/core/ip.ts';
 import { sh } from '../../../lib/core/shell.ts';
 import { joinLabels } from '../../../lib/core/untrusted-text.ts';
-import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.ts';
+import { isDnsNameChosenByVm } from '../names/name-meaning.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
+import { formatDnsCommand, toStaticRecord } from '../names/target-record-trust.ts';
 import {
   type AllowRule,
   EVERY_TARGET,
@@ -23,11 +25,11 @@ const MAX_NAMED_HOSTS = 3;
 const MAX_SUGGESTED_RULES = 3;
 
 export function isTargetMatched(to: string, evaluator: RuleEvaluator, known: KnownTargets) {
-  if (isNamedEndpoint(to) && evaluator.targetEntriesOf(to).length > 0) return true;
-  if (to === EVERY_TARGET || known.names().has(to)) return true;
-  return evaluator
-    .networksOf(to)
-    .some((target) => known.networks().some((network) => cidrsOverlap(network, target)));
+  const { isPublished, networks } = evaluator.target(to);
+  if (isPublished || to === EVERY_TARGET || known.names().has(to)) return true;
+  return networks.some((target) =>
+    known.networks().some((network) => cidrsOverlap(network, target)),
+  );
 }
 
 type Explanation = Pick<UnmatchedRule, 'cause' | 'reason' | 'fix'>;
@@ -48,14 +50,13 @@ export function findUnmatchedEnds(
   const { from, to } = rule;
   const text = formatAllowRule(rule);
   const ends: UnmatchedRule[] = [];
-  if (isNamedEndpoint(from) && evaluator.trustedAddresses(from).size === 0) {
+  if (isNamedEndpoint(from) && evaluator.source(from).addresses.size === 0) {
     const explanation = explain(from, explainUntrustedSource(from, evaluator), known);
     ends.push({ rule: text, side: 'source', endpoint: from, ...explanation });
   }
   if (!isTargetMatched(to, evaluator, known)) {
     const untrusted = isNamedEndpoint(to)
-      ? (known.ruleNames.explainUntrustedTarget(to, evaluator) ??
-        explainUnnamedNamespace(to, known))
+      ? (explainUntrustedTarget(to, evaluator) ?? explainUnnamedNamespace(to, known))
       : null;
     ends.push({ rule: text, side: 'target', endpoint: to, ...explain(to, untrusted, known) });
   }
@@ -100,8 +101,21 @@ function explainUnnamedNamespace(name: string, known: KnownTargets) {
   };
 }
 
+/** Explains why a target that matches nothing still resolves in DNS. Returns null if it does not. */
+function explainUntrustedTarget(target: string, evaluator: RuleEvaluator) {
+  const untrusted = evaluator.findUntrustedRecord(target);
+  if (untrusted === null) return null;
+  const { entry, address } = untrusted;
+  const { domain, nicknameOf } = evaluator.facts;
+  const record = toStaticRecord(entry, domain);
+  return {
+    reason: `${nicknameOf(entry.origin)} published the name ${record.name}, but may not name ${address}`,
+    fix: `if that name is legitimate, run '${formatDnsCommand('add', record, domain)}' on an admin, or on the host or approved gateway of ${address}`,
+  };
+}
+
 function explainUntrustedSource(name: string, evaluator: RuleEvaluator): { reason: string } | null {
-  const entries = evaluator.entriesOf(name);
+  const { entries } = evaluator.source(name);
   if (entries.length === 0) return null;
   const reason = entries.every(isDnsNameChosenByVm)
     ? `${name} is a hostname supplied by a VM, so it is not trusted as the source of a rule`

@@ -10,6 +10,7 @@ import { mapFlowFile, openFlowFile } from '../../../fastdp/gate/io/flow-file.ts'
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
 import { FLOW_FILE_SUFFIX } from '../../../lib/api/host-resource-names.ts';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { EVERY_SUBJECT } from '../../../lib/core/grant.ts';
 import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
@@ -22,7 +23,11 @@ import { IP_PROTOCOLS, listOpenings } from './openings.ts';
 
 interface AdminGateContext extends AccessContext {
   readonly authority: PolicyAuthority;
-  readonly enforcement: { readonly isFlat: boolean; readonly exemption: RuleFault | null };
+  readonly enforcement: {
+    readonly rules: { readonly isFlat: boolean };
+    readonly exemption: RuleFault | null;
+    readonly isUpToDate: boolean;
+  };
   readonly faults: Pick<RuleFaultExchange, 'isKubernetesNode'>;
 }
 
@@ -30,15 +35,19 @@ export class AdminGate {
   readonly #context: AdminGateContext;
   /** Null until the gate first closes. */
   #flows: { readonly file: number; readonly memory: GateMemory } | null = null;
-  #table: GateTable | null = null;
+  /** The addresses and networks that the gate leaves to nftables. */
+  readonly #protectedTargets = new OwnedFact<string[]>([]);
+  readonly #isClosed = derive(() => this.listClosedHosts().includes(this.#context.localPeer));
+  readonly #table = derive(() => (this.#isClosed.value ? this.#buildTable() : null));
+  #tableInForce: GateTable | null = null;
 
   constructor(context: AdminGateContext) {
-    const { names, store, env } = context;
+    const { names, facts, env } = context;
     this.#context = context;
     names?.server.restrictForwarding(
       (client) =>
-        this.#table !== null &&
-        !store.state.isExitNode &&
+        this.#tableInForce !== null &&
+        !facts.isExitNode.value &&
         this.#openFlows().memory.isWorkerDnsClient(client, env.clock.nowMs()),
     );
     env.health.watch(() => this.#findOverflow());
@@ -53,7 +62,7 @@ export class AdminGate {
   /** Lists the hosts that are closed to workers. Kubernetes nodes have network policies instead. */
   listClosedHosts(): PeerName[] {
     const { authority, enforcement, faults, localPeer } = this.#context;
-    if (enforcement.isFlat || !this.hasWorkers) return [];
+    if (enforcement.rules.isFlat || !this.hasWorkers) return [];
     const isNode = (host: PeerName): boolean =>
       host === localPeer
         ? enforcement.exemption?.code === 'kubernetes'
@@ -62,20 +71,22 @@ export class AdminGate {
   }
 
   /**
-   * Gives the data plane the current table.
-   * @param targets The addresses and networks that the gate can leave to nftables.
-   * @param isCurrent Whether `targets` follows from the current rules, and not the previous run's.
+   * Gives the data plane its table. It relies on a rule only while every version of the tables has
+   * it, and so stops before nftables loses it.
+   * @param versions The addresses and networks that each version protects.
    */
-  update(targets: readonly string[], isCurrent: boolean): void {
-    const { sleeve, store, localPeer } = this.#context;
-    const isClosed = this.listClosedHosts().includes(localPeer);
-    const protectedTargets = isClosed ? targets : [];
+  guard(versions: readonly (readonly string[])[]): void {
+    const { sleeve, store } = this.#context;
+    const protectedTargets = this.#isClosed.value
+      ? [...versions.map((each) => new Set(each)).reduce((a, b) => a.intersection(b))].sort()
+      : [];
+    this.#protectedTargets.value = protectedTargets;
     if (!isDeepStrictEqual(protectedTargets, store.state.protectedTargets))
-      store.update({ protectedTargets: [...protectedTargets] });
-    const table = isClosed ? this.#buildTable(protectedTargets, isCurrent) : null;
-    if (isDeepStrictEqual(table, this.#table)) return;
+      store.update({ protectedTargets });
+    const table = this.#table.value;
+    if (table === this.#tableInForce) return;
     sleeve.setWorkerGate(table && { table, flowFile: this.#openFlows().file });
-    this.#table = table;
+    this.#tableInForce = table;
   }
 
   /**
@@ -134,8 +145,9 @@ export class AdminGate {
     return TRAFFIC_LIMITED.create('gate', text, fix);
   }
 
-  #buildTable(protectedTargets: readonly string[], isCurrent: boolean): GateTable {
-    const { authority, config, names, localPeer, hasWaitedForPeers } = this.#context;
+  #buildTable(): GateTable {
+    const { authority, config, names, localPeer, enforcement } = this.#context;
+    const protectedTargets = this.#protectedTargets.value;
     const { grants } = authority.members;
     const isNetwork = (target: string): boolean => target.includes('/');
     // nftables decides about these destinations, so every rule keeps its meaning.
@@ -148,7 +160,7 @@ export class AdminGate {
       trusted: new Set([...grants.admins, ...grants.listWorkers(EVERY_SUBJECT)]),
       openings: [byRules, ...listOpenings(localPeer, grants, this.#context)],
       dnsPorts: names && dnsPort ? [dnsPort, names.server.listening.port] : [],
-      isComplete: hasWaitedForPeers() && isCurrent,
+      isComplete: enforcement.isUpToDate,
     };
   }
 }

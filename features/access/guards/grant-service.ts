@@ -1,9 +1,10 @@
 /** Tells DNS and the data plane what each worker may use, and explains what they refuse. */
 
 import { isDeepStrictEqual } from 'node:util';
-import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import type { AddressGuardTable } from '../../../fastdp/address-guard.ts';
+import { memoise } from '../../../lib/core/caches.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import {
   coversSubject,
   EVERY_SUBJECT,
@@ -11,13 +12,11 @@ import {
   isGrantSubject,
   networkSubject,
 } from '../../../lib/core/grant.ts';
-import { noteChange } from '../../../lib/core/io/commit-barrier.ts';
 import {
   type Cidr,
   cidrContains,
   cidrCovers,
   cidrsOverlap,
-  formatCidr,
   getCidrBounds,
   type Ip,
   parseIpOrNull,
@@ -30,9 +29,10 @@ import { sh } from '../../../lib/core/shell.ts';
 import { truncateForErrorMessage } from '../../../lib/core/untrusted-text.ts';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
 import { hostHolder, tokenHolder } from '../../../mesh/members/grants.ts';
-import { type GrantsContext, isGuardedNetwork } from '../context.ts';
+import type { PolicyChange } from '../../../mesh/members/network-membership.ts';
 import { GRANT_MISSING } from '../problems.ts';
-import { GuardedNames } from './guarded-names.ts';
+import type { GuardedAddress } from '../state.ts';
+import { type GrantsContext, type GuardedAddresses, GuardedNames } from './guarded-names.ts';
 
 /** How long a refused frame is remembered. The data plane reports one per host and second. */
 const REFUSAL_MS = 60_000;
@@ -41,6 +41,7 @@ const REFUSAL_MS = 60_000;
  */
 const MIN_REFUSALS = 3;
 const MAX_WARNINGS = 20;
+const NO_ADDRESSES: GuardedAddresses = new Map();
 
 /** Addresses, the workers that may use them, and the grant that a worker needs, if one would do. */
 interface GuardedGroup {
@@ -54,11 +55,20 @@ export class GrantService {
   readonly #context: GrantsContext;
   readonly #authority: PolicyAuthority;
   readonly #names: GuardedNames | null;
-  #groups: readonly GuardedGroup[] = [];
-  #table: AddressGuardTable | null = null;
-  #isStale = true;
-  /** The inputs of the table that `invalidate` is not called for. */
-  #surroundings: unknown = null;
+  /** The addresses that stay guarded only because nftables may still trust them. */
+  readonly #lingering = new OwnedFact<readonly GuardedAddress[]>([]);
+  readonly #rows = derive(() => [...this.addresses.values(), ...this.#lingering.value], Object.is);
+  /** Null while there are no workers. */
+  readonly #table = derive(() => {
+    const { admins, byWorker } = this.#authority.members.grants;
+    if (byWorker.size === 0) return null;
+    const groups = [...this.#listSubjectGroups(), this.#findLocalGroup(), ...this.#listLanGroups()];
+    return { admins, groups };
+  });
+  readonly #cidrsOf = memoise(({ address }: { readonly address: Ip }) =>
+    this.#context.hostDeps.ipv6Mapping.withDerived([toHostCidr(address)]),
+  );
+  #tableInForce: AddressGuardTable | null = null;
   /** The latest refused source address of each worker. */
   readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
 
@@ -82,59 +92,32 @@ export class GrantService {
     env.health.watch(() => this.#listProblems());
   }
 
-  /** Returns whether a change to a DNS record can change the table. */
-  dependsOn(entry: DnsNameEntry): boolean {
-    return this.#table !== null && this.#names?.dependsOn(entry) === true;
-  }
-
-  /** Makes the next `update` follow the members, the rules, the names and Docker's networks. */
-  invalidate(): void {
-    this.#isStale = true;
-    if (this.#table !== null) noteChange(this.#context.store);
+  /** The addresses that the current records tie to a grant, and that new tables may thus trust. */
+  get addresses(): GuardedAddresses {
+    return this.#names?.guarded.value.addresses ?? NO_ADDRESSES;
   }
 
   /**
-   * Gives the data plane the current table. Returns whether that has left addresses guarded only
-   * because nftables may still trust them.
+   * Gives the data plane its table, and saves the guarded addresses.
+   * @param trusted The addresses that each version of the tables trusts, which stay guarded too.
    */
-  update(): boolean {
-    const { names, host, mesh, listLans } = this.#context;
-    const hasWorkers = this.#authority.members.grants.byWorker.size > 0;
-    const surroundings = hasWorkers && [host.exposedCidrs(), listLans(), mesh.admitsLegacyPeers()];
-    if (!this.#isStale && isDeepStrictEqual(surroundings, this.#surroundings)) return false;
-    if (hasWorkers && this.#names?.update()) names?.table.handleHostNamesChanged();
-    this.#surroundings = surroundings;
-    this.#isStale = false;
-    this.#updateTable();
-    return this.listReleasable().length > 0;
-  }
-
-  /** Lists the guarded addresses that `release` may free once nftables has the current rules. */
-  listReleasable(): readonly string[] {
-    const isDue = this.#table !== null && this.#context.hasWaitedForPeers();
-    return isDue ? (this.#names?.obsolete ?? []) : [];
-  }
-
-  release(keys: readonly string[]): void {
-    if (keys.length === 0) return;
-    this.#names?.release(keys);
-    this.#updateTable();
-  }
-
-  #updateTable(): void {
+  guard(trusted: readonly GuardedAddresses[]): void {
     const { sleeve, store } = this.#context;
-    const { admins, byWorker } = this.#authority.members.grants;
-    const hasWorkers = byWorker.size > 0;
-    const guardedAddresses = hasWorkers ? (this.#names?.addresses ?? []) : [];
+    this.#names?.guarded.keep();
+    const [current, lingering] = [this.addresses, new Map<string, GuardedAddress>()];
+    for (const addresses of trusted.filter((each) => each !== current))
+      for (const [key, row] of addresses) if (!current.has(key)) lingering.set(key, row);
+    this.#lingering.value = [...lingering.values()];
+    const table = this.#table.value;
+    const guardedAddresses = table === null ? [] : this.#rows.value;
     if (!isDeepStrictEqual(guardedAddresses, store.state.guardedAddresses))
       store.update({ guardedAddresses });
-    this.#groups = hasWorkers
-      ? [...this.#listSubjectGroups(), this.#findLocalGroup(), ...this.#listLanGroups()]
-      : [];
-    const table = hasWorkers ? { admins, groups: this.#groups } : null;
-    if (isDeepStrictEqual(table, this.#table)) return;
-    this.#table = table;
-    sleeve.setAddressGuard(table);
+    if (table !== this.#tableInForce) sleeve.setAddressGuard(table);
+    this.#tableInForce = table;
+  }
+
+  get #groups(): readonly GuardedGroup[] {
+    return this.#table.value?.groups ?? [];
   }
 
   /**
@@ -201,23 +184,18 @@ export class GrantService {
     });
   }
 
-  /**
-   * Grants this admin what it runs now, so that its workloads keep running once it is a worker.
-   * @throws {RequestError} `not-admin` or `membership-full`.
-   */
-  grantOwnWorkloads(): void {
+  /** Lists the grants with which this admin's workloads would keep running if it were a worker. */
+  listOwnGrants(): PolicyChange[] {
     const { members } = this.#authority;
     const key = members.store.acceptedKeyOf(members.name);
-    if (key === null) return;
+    if (key === null) return [];
     const subjects = new Set([
-      ...(this.#context.docker?.directory.listOwnSubjects() ?? []),
+      ...this.#context.facts.ownDockerSubjects.value,
       ...(this.#names?.listOwnRuleNames() ?? []),
     ]);
-    members.setPolicies(
-      [...subjects]
-        .filter(isGrantSubject)
-        .map((each) => ({ type: 'grant', text: `${each} ${hostHolder(key)}`, isActive: true })),
-    );
+    return [...subjects]
+      .filter(isGrantSubject)
+      .map((each) => ({ type: 'grant', text: `${each} ${hostHolder(key)}`, isActive: true }));
   }
 
   /** Returns the names of an address that only its own host accepts, for lack of a grant. */
@@ -233,7 +211,7 @@ export class GrantService {
     );
     if (missing === undefined) return null;
     const { host, subject, address } = missing;
-    const localOnly = (this.#names?.addresses ?? []).flatMap((row) =>
+    const localOnly = this.#rows.value.flatMap((row) =>
       row.isLocalOnly && row.address === address ? row.subject : [],
     );
     return {
@@ -246,13 +224,20 @@ export class GrantService {
   }
 
   #listSubjectGroups(): GuardedGroup[] {
+    const { facts, hostDeps } = this.#context;
+    // A name usually has a record for the derived IPv6 address too.
     const cidrsBySubject = new Map<string, Map<string, Cidr>>();
-    const add = (subject: string, cidr: Cidr): void =>
-      void cidrsBySubject.getOrInsertComputed(subject, () => new Map()).set(formatCidr(cidr), cidr);
-    for (const { subject, address } of this.#names?.addresses ?? [])
-      add(subject, toHostCidr(address));
-    for (const claim of this.#context.docker?.directory.claims ?? [])
-      if (isGuardedNetwork(claim, this.#context)) add(networkSubject(claim.network), claim.subnet);
+    const add = (subject: string, cidrs: readonly Cidr[], suffix = ''): void => {
+      const all = cidrsBySubject.getOrInsertComputed(subject, () => new Map());
+      for (const cidr of cidrs) all.set(cidr.address + suffix, cidr);
+    };
+    for (const row of this.#rows.value) add(row.subject, this.#cidrsOf(row));
+    for (const { network, subnet } of facts.dockerClaims.value)
+      add(
+        networkSubject(network),
+        hostDeps.ipv6Mapping.withDerived([subnet]),
+        `/${subnet.prefixLength}`,
+      );
     return [...cidrsBySubject].map(([subject, cidrs]) =>
       this.#toGroup(subject, [...cidrs.values()]),
     );
@@ -261,11 +246,13 @@ export class GrantService {
   /** This host's addresses are its workloads' gateway, so it guards them even if it is a worker. */
   #findLocalGroup(): GuardedGroup {
     const { host, localPeer } = this.#context;
-    const workloads = (this.#names?.addresses ?? []).filter(
+    const workloads = this.#rows.value.filter(
       ({ origin, subject }) => origin === localPeer && subject === EVERY_SUBJECT,
     );
-    const cidrs = [...host.exposedCidrs(), ...workloads].map(({ address }) => toHostCidr(address));
-    return { ...this.#toGroup(EVERY_SUBJECT, cidrs), isLocal: true };
+    const cidrs = new Map<Ip, Cidr>();
+    for (const each of [...host.exposedCidrs(), ...workloads])
+      for (const cidr of this.#cidrsOf(each)) cidrs.set(cidr.address, cidr);
+    return { ...this.#toGroup(EVERY_SUBJECT, [...cidrs.values()]), isLocal: true };
   }
 
   #toGroup(subject: string, cidrs: readonly Cidr[]): GuardedGroup {
@@ -275,16 +262,12 @@ export class GrantService {
     const named = hostNames.peerNamed(subject);
     if (named !== null && grants.byWorker.has(named) && !workers.includes(named))
       workers.push(named);
-    return {
-      subject,
-      cidrs: cidrs.flatMap((cidr) => this.#context.hostDeps.ipv6Mapping.withDerived([cidr])),
-      workers,
-    };
+    return { subject, cidrs, workers };
   }
 
   /** A LAN is open to its gateways, and to those of the LANs around it. */
   #listLanGroups(): GuardedGroup[] {
-    const lans = this.#context.listLans();
+    const lans = this.#context.facts.approvedLans.value;
     const cidrs = lans.map(({ cidr }) => cidr);
     return cidrs.map((cidr) => ({
       subject: null,
@@ -299,7 +282,7 @@ export class GrantService {
   #listUngranted(
     hosts: readonly PeerName[],
   ): { host: PeerName; subject: string; address: string | null }[] {
-    const containers = this.#context.docker?.directory.listUngranted() ?? [];
+    const containers = this.#context.facts.ungrantedContainers.value;
     return [...containers, ...(this.#names?.listUngranted(hosts) ?? [])];
   }
 
@@ -327,7 +310,7 @@ export class GrantService {
         each === EVERY_SUBJECT ? 'this host or an admin' : (each ?? 'a routed network'),
       );
       // Advise a grant only for an address that the host publishes, or that only an operator named.
-      const rows = this.#names?.addresses.filter((row) => row.address === address) ?? [];
+      const rows = this.#rows.value.filter((row) => row.address === address);
       const isUnclaimed = rows.every(
         ({ origin, subject }) => admins.has(origin) && subject !== EVERY_SUBJECT,
       );

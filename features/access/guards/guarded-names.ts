@@ -7,7 +7,6 @@
  *   any other                          always                      every worker
  */
 
-import { isDeepStrictEqual } from 'node:util';
 import {
   compareNameEntriesInWireOrder,
   type DnsNameEntry,
@@ -16,39 +15,78 @@ import {
 } from '../../../dns/name-entry.ts';
 import type { DnsNameTable } from '../../../dns/name-table.ts';
 import { toReverseLookupName } from '../../../dns/record-data.ts';
+import { memoise } from '../../../lib/core/caches.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.ts';
 import {
   canonicalizeDomainName,
   isWithinDomain,
   stripDnsDomain,
 } from '../../../lib/core/domain-name.ts';
-import { EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.ts';
+import { derive, deriveEach, Memory } from '../../../lib/core/facts.ts';
+import { coversSubject, EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.ts';
 import { type Cidr, cidrContains, type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { hostHolder } from '../../../mesh/members/grants.ts';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
 import { isVmId } from '../../../workloads/vms/vm-registry.ts';
-import { type GrantsContext, isGuardedNetwork } from '../context.ts';
+import type { AccessContext } from '../context.ts';
 import { followAliases } from '../names/follow-aliases.ts';
+import type { SavedRules } from '../rules/saved-rules.ts';
 import type { GuardedAddress } from '../state.ts';
 
-const keyOf = ({ origin, name, address, subject }: GuardedAddress): string =>
-  `${origin} ${name} ${address} ${subject}`;
+export interface GrantsContext extends AccessContext {
+  readonly enforcement: { readonly rules: Pick<SavedRules, 'names' | 'sourceNames'> };
+}
+
+/** The keys are opaque, and equal for rows that differ only in `isLocalOnly`. */
+export type GuardedAddresses = ReadonlyMap<string, GuardedAddress>;
+
+interface Guarded {
+  /** The names in rules, and those that their CNAMEs lead to. */
+  readonly ruleNames: ReadonlySet<string>;
+  /** The rows of the admins whose records are missing from the table. */
+  readonly withheld: readonly GuardedAddress[];
+  readonly addresses: GuardedAddresses;
+}
+
+const keyOf = memoise(
+  ({ origin, name, address, subject }: GuardedAddress) => `${origin} ${name} ${address} ${subject}`,
+);
+
+export const indexAddresses = (rows: readonly GuardedAddress[]): GuardedAddresses =>
+  new Map(rows.map((row) => [keyOf(row), row]));
 
 export class GuardedNames {
+  /** It stays as it is while there are no workers. */
+  readonly guarded: Memory<Guarded>;
   readonly #context: GrantsContext;
   readonly #members: NetworkMembership;
   readonly #table: DnsNameTable;
   readonly #domain: string;
-  #ruleNames: ReadonlySet<string> = new Set();
-  /** The guarded addresses of the admins whose records are missing from the table. */
-  #withheld: readonly GuardedAddress[] = [];
-  /** The closed networks that admins have. */
-  #adminNetworks: readonly { readonly network: string; readonly subnet: Cidr }[] = [];
-  /** The guarded addresses by `keyOf`, including those that are `#obsolete`. */
-  readonly #addresses: Map<string, GuardedAddress>;
-  /** The keys of the addresses that stay guarded only because nftables may still trust them. */
-  #obsolete = new Set<string>();
+  // A grant concerns only its own worker's names, and a rule only its own.
+  readonly #admins = derive(() => this.#members.grants.admins);
+  readonly #subjectsOf = deriveEach(
+    derive(() => [...this.#admins.value, ...this.#members.grants.byWorker.keys()]),
+    (host) => this.#members.grants.subjectsOf(host),
+  );
+  readonly #aliasesOf = deriveEach(
+    derive(() => this.#context.enforcement.rules.names),
+    (name) =>
+      this.#followAliases(
+        [name],
+        ({ origin, hostname }) =>
+          origin === this.#context.localPeer || this.#mayRun(origin, this.#nameOf(hostname)),
+      ),
+  );
+  readonly #ruleNames = derive(() => this.#withAliases(this.#context.enforcement.rules.names));
+  readonly #sources = derive(() => this.#withAliases(this.#context.enforcement.rules.sourceNames));
+  readonly #claimsTo = deriveEach(this.#ruleNames, (name) => this.#listClaims(name));
+  readonly #toAdminRow = memoise((entry: DnsNameEntry) => this.#toRow(entry, EVERY_SUBJECT));
+  readonly #rowsOfAdmin = deriveEach(this.#admins, (admin) =>
+    [...this.#table.entriesOf(admin)]
+      .filter((entry) => isLiveNameEntry(entry) && guardsAddress(entry) && !isStatic(entry))
+      .map(this.#toAdminRow),
+  );
 
   constructor(
     context: GrantsContext,
@@ -59,26 +97,33 @@ export class GuardedNames {
     this.#members = members;
     this.#table = names.table;
     this.#domain = names.domain;
-    this.#addresses = new Map(context.store.state.guardedAddresses.map((row) => [keyOf(row), row]));
-  }
-
-  get addresses(): GuardedAddress[] {
-    return [...this.#addresses.values()];
+    const addresses = indexAddresses(context.store.state.guardedAddresses);
+    this.guarded = new Memory<Guarded>({ ruleNames: new Set(), withheld: [], addresses }, (last) =>
+      members.grants.byWorker.size === 0 ? last : this.#nextGuarded(last),
+    );
   }
 
   /** Returns whether a record's host lacks the grant that its name needs. */
-  lacksGrant(entry: Pick<DnsNameEntry, 'hostname' | 'origin'> & { data?: string }): boolean {
-    const name = stripDnsDomain(entry.hostname, this.#domain);
+  lacksGrant(
+    entry: Pick<DnsNameEntry, 'hostname' | 'origin'> & { data?: string },
+    guarded?: Guarded,
+  ): boolean {
+    const name = this.#nameOf(entry.hostname);
     if (this.#mayRun(entry.origin, name)) return false;
-    if (this.#ruleNames.has(name)) return true;
-    const adminData = this.#listAdminData(name);
+    const { ruleNames, withheld } = guarded ?? this.guarded.value;
+    if (ruleNames.has(name)) return true;
+    const adminData = [
+      ...this.#lookUp(name).flatMap(({ origin, data }) => (this.#isAdmin(origin) ? data : [])),
+      ...withheld.flatMap((row) => (row.name === name ? row.address : [])),
+    ];
     // A grant for one name of a container allows a replica with all of them, on the same network.
     const mayReplicate = (data: string): boolean =>
-      this.#listAdminNames(data as Ip).some((each) => this.#mayRun(entry.origin, each));
+      this.#listAdminNames(data as Ip, withheld).some((each) => this.#mayRun(entry.origin, each));
     return (
       adminData.length > 0 &&
-      !this.#adminNetworks.some(
-        ({ network, subnet }) =>
+      !this.#context.facts.dockerClaims.value.some(
+        ({ origin, network, subnet }) =>
+          this.#isAdmin(origin) &&
           isWithin(subnet, entry.data) &&
           adminData.some((data) => isWithin(subnet, data) && mayReplicate(data)) &&
           this.#members.grants.has(entry.origin, networkSubject(network)),
@@ -100,18 +145,9 @@ export class GuardedNames {
       .filter((entry) => this.lacksGrant(entry))
       .map(({ origin, hostname, data }) => ({
         host: origin,
-        subject: stripDnsDomain(hostname, this.#domain),
+        subject: this.#nameOf(hostname),
         address: data,
       }));
-  }
-
-  /** Returns whether a change to a DNS record can change the result of `update`. */
-  dependsOn(entry: DnsNameEntry): boolean {
-    const isAdmins = this.#members.grants.admins.has(entry.origin);
-    return (
-      (isAdmins && guardsAddress(entry) && !isStatic(entry)) ||
-      this.#ruleNames.has(stripDnsDomain(entry.hostname, this.#domain))
-    );
   }
 
   /**
@@ -121,9 +157,9 @@ export class GuardedNames {
   listHolders(names: readonly string[]): { host: PeerName; subject: string }[] {
     // A worker could choose its own grants with CNAMEs.
     const isAdmins = ({ origin }: DnsNameEntry): boolean => this.#members.grants.admins.has(origin);
-    const guarded = new Set(this.addresses.map(({ address }) => address));
+    const guarded = new Set(this.guarded.value.addresses.values().map(({ address }) => address));
     const isFree = (address: Ip): boolean => !guarded.has(address) && !this.#isInLan(address);
-    const placed = Map.groupBy(this.#context.listPlacedNames(), ({ name }) => name);
+    const placed = Map.groupBy(this.#context.facts.placedNames.value, ({ name }) => name);
     return [...this.#followAliases(names, isAdmins)].flatMap((subject) => {
       const entries = this.#lookUp(subject).filter((entry) => !this.lacksGrant(entry));
       // An admin can give the name to the address of a worker's workload.
@@ -143,125 +179,103 @@ export class GuardedNames {
   listOwnRuleNames(): string[] {
     const { enforcement, localPeer } = this.#context;
     const isOwn = ({ origin }: DnsNameEntry): boolean => origin === localPeer;
-    return [...this.#followAliases(enforcement.ruleNames.all, isOwn)].filter(
+    return [...this.#followAliases(enforcement.rules.names, isOwn)].filter(
       (name) =>
         name !== this.#members.hostNames.nameOf(localPeer) && this.#lookUp(name).some(isOwn),
     );
   }
 
-  /** Follows the rules, the grants and the name table. Returns whether other names need a grant. */
-  update(): boolean {
-    const { enforcement, localPeer, docker } = this.#context;
+  #nextGuarded(previous: Guarded): Guarded {
+    const { localPeer, hasWaitedForPeers } = this.#context;
     const { grants } = this.#members;
-    const isGranted = ({ origin, hostname }: DnsNameEntry): boolean =>
-      origin === localPeer || this.#mayRun(origin, stripDnsDomain(hostname, this.#domain));
-    const ruleNames = this.#followAliases(enforcement.ruleNames.all, isGranted);
-    const sources = this.#followAliases(enforcement.ruleNames.sources, isGranted);
-    const adminEntries = [...grants.admins].flatMap((admin) =>
-      [...this.#table.entriesOf(admin)].filter(isLiveNameEntry),
-    );
-    // A name that an operator added says nothing about the host of its address.
-    const isPrivileged = (entry: DnsNameEntry, name: string): boolean =>
-      !isStatic(entry) || (sources.has(name) && !this.#isInLan(entry.data as Ip));
+    const ruleNames = this.#ruleNames.value;
+    const addresses = new Map(hasWaitedForPeers() ? [] : previous.addresses);
+    const add = (row: GuardedAddress): void => void addresses.set(keyOf(row), row);
     // A host that loses a grant also loses the addresses that it still has under that name. If the
     // withdrawal came before the rule, those are the records that have counted until now.
-    const hasLostGrant = (entry: DnsNameEntry, name: string): boolean => {
-      const earlier = this.#addresses.get(keyOf(this.#toRow(entry, name)));
+    const hasLostGrant = (entry: DnsNameEntry, row: GuardedAddress): boolean => {
+      const earlier = previous.addresses.get(keyOf(row));
       if (earlier !== undefined && !earlier.isLocalOnly) return true;
-      return this.#isWithdrawn(entry.origin, name) && !this.lacksGrant(entry);
+      return this.#isWithdrawn(entry.origin, row.subject) && !this.lacksGrant(entry, previous);
     };
-    const toRuleRows = (entry: DnsNameEntry, name: string): GuardedAddress[] => {
-      const row = this.#toRow(entry, name);
-      if (this.#mayRun(entry.origin, row.name) || hasLostGrant(entry, name)) return [row];
-      return entry.origin === localPeer ? [{ ...row, isLocalOnly: true }] : [];
-    };
-    // A relay can withhold a host's records, so their absence frees nothing.
-    const withheld = this.addresses.filter(
-      ({ origin, subject }) =>
-        origin !== localPeer &&
-        !this.#table.hasEntriesOf(origin) &&
-        (subject === EVERY_SUBJECT
-          ? grants.admins.has(origin)
-          : ruleNames.has(subject) && grants.subjectsOf(origin) !== null),
-    );
-    const current = [
-      ...[...ruleNames].flatMap((name) =>
-        this.#lookUp(name)
-          .filter((entry) => guardsAddress(entry) && isPrivileged(entry, name))
-          .flatMap((entry) => toRuleRows(entry, name)),
-      ),
-      ...adminEntries
-        .filter((entry) => guardsAddress(entry) && !isStatic(entry))
-        .map((entry) => this.#toRow(entry, EVERY_SUBJECT)),
-      ...withheld,
-    ];
-    const obsolete = new Set(this.#addresses.keys());
-    for (const row of current) {
-      const key = keyOf(row);
-      obsolete.delete(key);
-      this.#addresses.set(key, row);
+    for (const name of ruleNames) {
+      for (const { entry, row, isGranted } of this.#claimsTo(name)) {
+        if (isGranted || hasLostGrant(entry, row)) add(row);
+        else if (entry.origin === localPeer) add({ ...row, isLocalOnly: true });
+      }
     }
-    this.#obsolete = obsolete;
-    const adminNetworks = (docker?.directory.claims ?? []).filter(
-      (claim) => grants.admins.has(claim.origin) && isGuardedNetwork(claim, this.#context),
-    );
-    const before = [this.#ruleNames, this.#withheld, this.#adminNetworks];
-    this.#ruleNames = ruleNames;
-    this.#withheld = withheld.filter(({ subject }) => subject === EVERY_SUBJECT);
-    this.#adminNetworks = adminNetworks;
-    return !isDeepStrictEqual(before, [ruleNames, this.#withheld, adminNetworks]);
+    for (const admin of grants.admins) this.#rowsOfAdmin(admin).forEach(add);
+    // A relay can withhold a host's records, so their absence frees nothing.
+    const withheld: GuardedAddress[] = [];
+    for (const [origin, rows] of Map.groupBy(previous.addresses.values(), (row) => row.origin)) {
+      if (origin === localPeer || this.#table.hasEntriesOf(origin)) continue;
+      for (const row of rows) {
+        const isAdmins = row.subject === EVERY_SUBJECT && grants.admins.has(origin);
+        if (isAdmins) withheld.push(row);
+        if (isAdmins || (ruleNames.has(row.subject) && grants.subjectsOf(origin))) add(row);
+      }
+    }
+    return { ruleNames, withheld, addresses };
   }
 
-  get obsolete(): string[] {
-    return [...this.#obsolete];
+  /** Lists the records that may tie an address to the grant for a name in a rule. */
+  #listClaims(name: string) {
+    // A name that an operator added says nothing about the host of its address.
+    const isPrivileged = (entry: DnsNameEntry): boolean =>
+      !isStatic(entry) || (this.#sources.value.has(name) && !this.#isInLan(entry.data as Ip));
+    return this.#lookUp(name)
+      .filter((entry) => guardsAddress(entry) && isPrivileged(entry))
+      .map((entry) => {
+        const row = this.#toRow(entry, name);
+        return { entry, row, isGranted: this.#mayRun(entry.origin, row.name) };
+      });
   }
 
-  /** Frees those of the addresses that are still obsolete. */
-  release(keys: readonly string[]): void {
-    for (const key of keys) if (this.#obsolete.delete(key)) this.#addresses.delete(key);
-  }
-
-  /** Returns the data of the admins' records for a name. */
-  #listAdminData(name: string): string[] {
-    return [
-      ...this.#lookUp(name).flatMap(({ origin, data }) => (this.#isAdmin(origin) ? data : [])),
-      ...this.#withheld.flatMap((row) => (row.name === name ? row.address : [])),
-    ];
+  #withAliases(names: readonly string[]): Set<string> {
+    const all = new Set<string>();
+    for (const name of names) for (const alias of this.#aliasesOf(name)) all.add(alias);
+    return all;
   }
 
   /** Returns the names that admins have given to an address. */
-  #listAdminNames(address: Ip): string[] {
+  #listAdminNames(address: Ip, withheld: readonly GuardedAddress[]): string[] {
     const reverse = toReverseLookupName({ type: isIpv6(address) ? 'AAAA' : 'A', data: address });
     return [
       ...[...this.#table.lookUpReverseWithHidden(reverse)]
         .filter(({ origin }) => this.#isAdmin(origin))
-        .map(({ hostname }) => stripDnsDomain(hostname, this.#domain)),
-      ...this.#withheld.flatMap((row) => (row.address === address ? row.name : [])),
+        .map(({ hostname }) => this.#nameOf(hostname)),
+      ...withheld.flatMap((row) => (row.address === address ? row.name : [])),
     ];
   }
 
   #isAdmin(host: PeerName): boolean {
-    return this.#members.grants.admins.has(host);
+    return this.#admins.value.has(host);
   }
 
   #mayRun(host: PeerName, name: string): boolean {
-    const { grants, hostNames } = this.#members;
-    return (
-      grants.mayRun(host, name, this.#context.mesh.admitsLegacyPeers()) ||
-      hostNames.nameOf(host) === name
-    );
+    const subjects = this.#subjectsOf(host);
+    // A host without a certificate runs Weave Net 2, if it may.
+    const isGranted = subjects
+      ? coversSubject(subjects, name)
+      : this.#context.mesh.admitsLegacyPeers();
+    return isGranted || this.#members.hostNames.nameOf(host) === name;
+  }
+
+  #nameOf(hostname: string): string {
+    return stripDnsDomain(hostname, this.#domain);
   }
 
   #isWithdrawn(host: PeerName, name: string): boolean {
     const { store } = this.#members;
     const key = store.acceptedKeyOf(host);
     return (
-      key !== null && store.policies.get(`grant ${name} ${hostHolder(key)}`)?.isActive === false
+      key !== null &&
+      store.policiesOf('grant').get(`grant ${name} ${hostHolder(key)}`)?.isActive === false
     );
   }
 
   #isInLan(address: Ip): boolean {
-    return this.#context.listLans().some(({ cidr }) => cidrContains(cidr, address));
+    return this.#context.facts.approvedLans.value.some(({ cidr }) => cidrContains(cidr, address));
   }
 
   #lookUp(name: string): DnsNameEntry[] {
@@ -278,7 +292,7 @@ export class GuardedNames {
   }
 
   #toRow({ origin, hostname, data }: DnsNameEntry, subject: string): GuardedAddress {
-    return { origin, name: stripDnsDomain(hostname, this.#domain), address: data as Ip, subject };
+    return { origin, name: this.#nameOf(hostname), address: data as Ip, subject };
   }
 }
 

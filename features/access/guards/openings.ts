@@ -6,10 +6,15 @@
 import type { Opening } from '../../../fastdp/gate/gate-table.ts';
 import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
 import { networkSubject } from '../../../lib/core/grant.ts';
-import { cidrsOverlap, type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.ts';
+import { type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { Grants } from '../../../mesh/members/grants.ts';
-import { type AccessContext, listHostAddresses, listHostEntries } from '../context.ts';
+import {
+  type AccessContext,
+  isGatewayFor,
+  listHostAddresses,
+  listHostEntries,
+} from '../context.ts';
 
 export const IP_PROTOCOLS = { TCP: 6, UDP: 17, SCTP: 132 } as const;
 const INTERNET = ['0.0.0.0/0', '2000::/3'].map(parseCidr);
@@ -26,7 +31,7 @@ export function listOpenings(
   grants: Grants,
   context: AccessContext,
 ): ExplainedOpening[] {
-  const { config, names, lans, docker, ipam, host, hostDeps, store, localPeer } = context;
+  const { config, names, facts, ipam, host, hostDeps, localPeer } = context;
   const isLocal = admin === localPeer;
   const addresses = new Set(isLocal ? listHostAddresses(context) : listAnnounced(admin, context));
   const dnsPort = config.dns?.listen.clientPort;
@@ -43,27 +48,26 @@ export function listOpenings(
       ports: { protocol, first: dnsPort as number, last: dnsPort as number },
     };
   });
-  const networks = (docker?.directory.listClosedNetworks(admin) ?? []).map((network) => ({
+  const networks = (facts.closedNetworks.value.get(admin) ?? []).map((network) => ({
     reason: `the source's host has a grant for ${networkSubject(network.name)}`,
     workers: grants.listWorkers(networkSubject(network.name)),
-    // Any workload may get an address in the allocation range.
-    ...(ipam && cidrsOverlap(network.subnet, ipam.universe)
+    ...(network.addresses !== null
       ? { addresses: new Set(network.addresses) }
       : {
           networks: hostDeps.ipv6Mapping.withDerived([network.subnet]),
           ...(network.macs && { confinedMacs: network.macs }),
         }),
   }));
-  const routes = (lans.directory.listOffers().get(admin) ?? [])
+  const routes = (facts.offeredLans.value.get(admin) ?? [])
     .map(parseCidr)
-    .filter(({ address }) => lans.directory.isGatewayFor(admin, address))
+    .filter(({ address }) => isGatewayFor(admin, address, facts))
     .map((network) => ({ reason: 'the destination is in an approved route', networks: [network] }));
-  const published = context.listPublications().flatMap(({ server, target, workloadAddress }) => {
+  const published = facts.publications.value.flatMap(({ server, target, address }) => {
     const protocol = target.ports.protocol === 'tcp' ? IP_PROTOCOLS.TCP : IP_PROTOCOLS.UDP;
     const ports = { ...target.ports, protocol };
     const inWorkload = hostDeps.ipv6Mapping
-      .withDerived(workloadAddress ? [toHostCidr(workloadAddress)] : [])
-      .map(({ address }) => address);
+      .withDerived(address ? [toHostCidr(address)] : [])
+      .map((cidr) => cidr.address);
     const opening = {
       ...{ reason: 'the port is published', workers: [server.host], ports },
       addresses: target.workload === undefined ? addresses : new Set(inWorkload),
@@ -77,7 +81,7 @@ export function listOpenings(
     networks: INTERNET,
     except: [...NON_PUBLIC_NETWORKS.map(parseCidr), ...hostDeps.ipv6Mapping.withDerived(overlay)],
   };
-  const isExitNode = isLocal && store.state.isExitNode;
+  const isExitNode = isLocal && facts.isExitNode.value;
   return [...dns, ...networks, ...routes, ...published, ...(isExitNode ? [exit] : [])];
 }
 

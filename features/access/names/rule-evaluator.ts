@@ -1,20 +1,10 @@
-/**
- * Resolves the names in `weave allow` rules to addresses, and evaluates the rules for a connection
- * or a bridge port.
- *
- * Names that a host's root user assigns are trusted. A name that a VM chooses for itself is not
- * trusted, because the VM can pick any name and any address. Such a name can match the target of a
- * rule, but never the source. For a target, it also matters which host published the name (see
- * target-record-trust.ts).
- */
+/** Evaluates the rules for a connection or a bridge port, given what their names mean. */
 
 import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import { isAddressRecord } from '../../../dns/name-entry.ts';
-import type { DnsNameTable } from '../../../dns/name-table.ts';
-import { toReverseLookupName } from '../../../dns/record-data.ts';
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
-import { memoise } from '../../../lib/core/caches.ts';
 import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
+import type { Fact } from '../../../lib/core/facts.ts';
 import {
   type Cidr,
   cidrContains,
@@ -23,8 +13,6 @@ import {
   parseIpOrNull,
   toHostCidr,
 } from '../../../lib/core/ip.ts';
-import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
-import { isVmId } from '../../../workloads/vms/vm-registry.ts';
 import {
   excludeRuledPorts,
   type PublishedPorts,
@@ -35,59 +23,41 @@ import {
   type AllowRule,
   type AllowRuleIdentity,
   ANY_SOURCE_KEYWORD,
-  DENY_ALL_SOURCE_KEYWORD,
   EVERY_TARGET,
   isNamedEndpoint,
-  listRuleNames,
-  parseEndpointCidr,
 } from '../rules/rule.ts';
-import { followAliases } from './follow-aliases.ts';
+import { lookUpAddress, type NameFacts } from './name-facts.ts';
+import {
+  isDnsNameChosenByVm,
+  listAddresses,
+  lookUp,
+  type SourceMeaning,
+  type TargetMeaning,
+} from './name-meaning.ts';
+import {
+  CLOSED_TARGET,
+  OWN_NAME_RANK,
+  type RecordTrust,
+  UNTRUSTED_NAME_RANK,
+} from './target-record-trust.ts';
 
-export interface DnsNameLookup {
-  readonly table: Pick<
-    DnsNameTable,
-    'lookUp' | 'lookUpWithHidden' | 'guard' | 'lookUpReverse' | 'entriesOf' | 'localPeer'
-  >;
-  readonly domain: string;
-  /** Returns the name, without the domain, of the service or container that has a record. */
-  mainNameOf?(entry: DnsNameEntry): string | null;
-}
-
-/**
- * The rank of a subnet, and of a name that a target's own host has given it. If several rule
- * targets match a workload, VM or host, only those with the lowest rank apply.
- */
-export const OWN_NAME_RANK = 0;
 /**
  * What is added to the rank of a name that a VM has chosen. Other ranks are integers, so that name
  * yields to a subnet or a name from its own host, but not to a name from another host.
  */
 const GUEST_NAME_PENALTY = 0.5;
-/** The rank of a DNS record that never selects a target. */
-export const UNTRUSTED_NAME_RANK = Number.POSITIVE_INFINITY;
-
-/**
- * The target for the addresses that only a removed host had named. It has no rule, so it accepts
- * nothing, and every other target outranks it.
- */
-export const CLOSED_TARGET = { name: 'a name of a removed host', rank: Number.MAX_VALUE };
 
 interface TargetMatch {
   readonly target: string;
   readonly rank: number;
 }
 
-/** Decides which DNS records are trusted when the names in access rules are resolved. */
-export interface DnsRecordTrustPolicy {
-  /**
-   * Returns the rank with which a DNS record makes `address` the target of an access rule. If
-   * `address` is null, returns the rank that the record has for all addresses.
-   */
-  rankOf(entry: DnsNameEntry, address: Ip | null): number;
-  /** Returns the saved copies of a name's DNS records, including records no longer published. */
-  savedRecordsOf(name: string): readonly DnsNameEntry[];
-  /** Returns the A and AAAA records that a name resolves to when it is the source of a rule. */
-  sourceRecordsOf(name: string): readonly DnsNameEntry[];
+export interface Meanings {
+  readonly trust: RecordTrust;
+  readonly source: (endpoint: string) => SourceMeaning;
+  readonly target: (endpoint: string) => TargetMeaning;
+  /** The ports of all publications that admit their own clients. */
+  readonly published: Fact<PublishedPorts>;
 }
 
 interface PingAttempt {
@@ -96,122 +66,72 @@ interface PingAttempt {
   readonly port: 0;
 }
 
-/** Maximum number of CNAME records to follow for one name. */
-const MAX_ALIASES = 4;
-
 /**
- * Evaluates `weave allow` rules, using the DNS name table to resolve the names in them. Resolved
- * names are cached, so create a new instance whenever the name table changes.
+ * The constructor reads the meaning of every source and target, so that the indexes, which are built
+ * on first use, read no facts.
  */
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];
+  readonly facts: NameFacts;
+  readonly rulesByTarget: ReadonlyMap<string, readonly AllowRule[]>;
+  readonly sources = new Map<string, SourceMeaning>();
+  readonly meaningByTarget = new Map<string, TargetMeaning>();
   readonly targets: readonly string[];
   /** The distinct sources and targets that are DNS names. */
   readonly namedSources: readonly string[];
   readonly namedTargets: readonly string[];
   /** Whether an unreadable rule could restrict anything, so that no connection is allowed. */
   readonly deniesAll: boolean;
-  readonly #names: DnsNameLookup;
-  readonly #derivedIpv6: Ipv4ToIpv6Mapping;
-  /**
-   * Caches the results of `trustedAddresses`, keyed by DNS name. Holds one entry for each name that
-   * the rules mention.
-   */
-  readonly #trustedAddresses = new Map<string, ReadonlySet<Ip>>();
-  readonly #records = new Map<string, Record<'visible' | 'all', readonly DnsNameEntry[]>>();
-  readonly #policy: DnsRecordTrustPolicy;
-  readonly #subnetTargets: readonly { readonly target: string; readonly network: Cidr }[];
-  readonly #readPublished: () => PublishedPorts;
-  #published: PublishedPorts | undefined;
+  readonly #meanings: Meanings;
+  readonly #positions = new Map<string, number>();
+  readonly #subnetTargets: { readonly target: string; readonly network: Cidr }[] = [];
   #matchesByName: ReadonlyMap<string, readonly TargetMatch[]> | undefined;
   #matchesByAddress: ReadonlyMap<Ip, readonly TargetMatch[]> | undefined;
-  #addressesByTarget: ReadonlyMap<string, readonly Ip[]> | undefined;
+  #addressesByTarget: Map<string, Ip[]> | undefined;
 
-  constructor(
-    rules: readonly AllowRule[],
-    names: DnsNameLookup,
-    ipv6Mapping: Ipv4ToIpv6Mapping,
-    policy: DnsRecordTrustPolicy,
-    readPublished: () => PublishedPorts,
-  ) {
-    this.#readPublished = readPublished;
-    this.#policy = policy;
+  constructor(rules: readonly AllowRule[], facts: NameFacts, meanings: Meanings) {
     this.rules = rules;
-    const closed = policy.savedRecordsOf(CLOSED_TARGET.name).length > 0 ? [CLOSED_TARGET.name] : [];
-    this.targets = [...new Set(rules.map(({ to }) => to)), ...closed];
-    this.namedSources = listRuleNames(rules, ['from']);
+    this.facts = facts;
+    this.#meanings = meanings;
+    this.rulesByTarget = Map.groupBy(rules, ({ to }) => to);
+    const hasClosed = meanings.trust.savedRecordsOf(CLOSED_TARGET.name).length > 0;
+    this.targets = [...this.rulesByTarget.keys(), ...(hasClosed ? [CLOSED_TARGET.name] : [])];
+    for (const { from } of rules) this.sources.getOrInsertComputed(from, meanings.source);
+    for (const target of this.targets) {
+      const { networks } = this.meaningByTarget.getOrInsertComputed(target, meanings.target);
+      for (const network of networks) this.#subnetTargets.push({ target, network });
+      this.#positions.set(target, this.#positions.size);
+    }
+    this.namedSources = [...this.sources.keys()].filter(isNamedEndpoint);
     this.namedTargets = this.targets.filter(isNamedEndpoint);
-    this.deniesAll = this.targets.includes(EVERY_TARGET);
-    this.#names = names;
-    this.#derivedIpv6 = ipv6Mapping;
-    this.#subnetTargets = this.targets.flatMap((target) =>
-      this.networksOf(target).map((network) => ({ target, network })),
-    );
+    this.deniesAll = this.rulesByTarget.has(EVERY_TARGET);
   }
 
-  /** The ports of all publications that admit their own clients. They are read on first use. */
-  get published(): PublishedPorts {
-    this.#published ??= this.#readPublished();
-    return this.#published;
+  /** The networks of the targets that are CIDRs. */
+  get targetNetworks(): Cidr[] {
+    return this.#subnetTargets.map(({ network }) => network);
   }
+
+  get published(): PublishedPorts {
+    return this.#meanings.published.value;
+  }
+
+  /** Returns what an endpoint means as a source, whether or not a rule has it. */
+  readonly source = (endpoint: string): SourceMeaning =>
+    this.sources.get(endpoint) ?? this.#meanings.source(endpoint);
+
+  /** Returns what an endpoint means as a target, whether or not a rule has it. */
+  readonly target = (endpoint: string): TargetMeaning =>
+    this.meaningByTarget.get(endpoint) ?? this.#meanings.target(endpoint);
+
+  /** Returns whether a DNS name selects any target. */
+  readonly hasRules = (name: string): boolean => this.#matchesNamed(name).length > 0;
 
   /** Returns an evaluator for the same records, with only the rules of some targets. */
   withTargets(isKept: (target: string) => boolean): RuleEvaluator {
-    const kept = new Set(this.targets.filter(isKept));
-    const rules = this.rules.filter(({ to }) => kept.has(to));
-    return new RuleEvaluator(
-      rules,
-      this.#names,
-      this.#derivedIpv6,
-      this.#policy,
-      () => this.published,
-    );
-  }
-
-  /** Returns every A and AAAA record that could make an address a rule's target, trusted or not. */
-  candidateEntriesOf(target: string): readonly DnsNameEntry[] {
-    return this.candidateNamesOf(target)
-      .flatMap((name) => this.#lookUp(name, true))
-      .filter(isAddressRecord);
-  }
-
-  /** Returns the A and AAAA records for a name, following CNAMEs. */
-  entriesOf(name: string): readonly DnsNameEntry[] {
-    return this.sourceNamesOf(name)
-      .flatMap((alias) => this.#lookUp(alias, false))
-      .filter(isAddressRecord);
-  }
-
-  /** Returns the given source name, followed by the names that it resolves to through CNAMEs. */
-  sourceNamesOf(name: string): string[] {
-    return [...this.#followAliases(name, () => OWN_NAME_RANK, false, MAX_ALIASES).keys()];
-  }
-
-  /**
-   * Returns the given target name, followed by all names that it could resolve to through CNAMEs.
-   * Both published and saved CNAMEs are followed, whether or not they are trusted.
-   */
-  candidateNamesOf(target: string): string[] {
-    return [...this.#followAliases(target, () => OWN_NAME_RANK, true).keys()];
-  }
-
-  /**
-   * Resolves a rule's target name to trusted A and AAAA records. Each has the highest rank among
-   * the record itself and the CNAMEs on the way to it.
-   */
-  targetEntriesOf(target: string): { readonly entry: DnsNameEntry; readonly rank: number }[] {
-    return this.candidateNamesOf(target).flatMap((name) =>
-      this.#lookUp(name, true)
-        .filter(isAddressRecord)
-        .flatMap((entry) => {
-          const rankOf = (record: DnsNameEntry) => this.#policy.rankOf(record, entry.data as Ip);
-          const rank = rankOf(entry);
-          if (rank === UNTRUSTED_NAME_RANK) return [];
-          const pathRank =
-            name === target ? rank : this.#followAliases(target, rankOf, true).get(name);
-          return pathRank === undefined ? [] : { entry, rank: Math.max(rank, pathRank) };
-        }),
-    );
+    const rules = this.targets.filter(isKept).flatMap((to) => this.rulesByTarget.get(to) ?? []);
+    const { source, target } = this;
+    return new RuleEvaluator(rules, this.facts, { ...this.#meanings, source, target });
   }
 
   /**
@@ -221,12 +141,12 @@ export class RuleEvaluator {
   findUntrustedRecord(
     target: string,
   ): { readonly entry: DnsNameEntry; readonly address: Ip } | null {
-    const records = this.candidateNamesOf(target).flatMap((name) => this.#lookUp(name, false));
+    const records = this.target(target).candidateNames.flatMap((name) => lookUp(name, this.facts));
     const addressRecord = records.find(isAddressRecord);
     if (addressRecord === undefined) return null;
     const address = addressRecord.data as Ip;
     const entry = [addressRecord, ...records.filter(({ type }) => type === 'CNAME')].find(
-      (record) => this.#policy.rankOf(record, address) === UNTRUSTED_NAME_RANK,
+      (record) => this.#meanings.trust.rankOf(record, address) === UNTRUSTED_NAME_RANK,
     );
     return entry === undefined ? null : { entry, address };
   }
@@ -237,29 +157,22 @@ export class RuleEvaluator {
   }
 
   #matchesNamed(name: string): readonly TargetMatch[] {
-    const rankOf = (alias: DnsNameEntry) => this.#policy.rankOf(alias, null);
-    this.#matchesByName ??= groupPairs(
-      this.namedTargets.flatMap((target) =>
-        [...this.#followAliases(target, rankOf, true)].map(
-          ([name, rank]) => [name, { target, rank }] as const,
-        ),
-      ),
-    );
+    this.#matchesByName ??= this.#indexTargets(({ names }) => names);
     return this.#matchesByName.get(name) ?? [];
   }
 
   /** The named targets that match each address, ignoring names that VMs chose for themselves. */
   get namedAddresses(): ReadonlyMap<Ip, readonly TargetMatch[]> {
-    this.#matchesByAddress ??= groupPairs(
-      this.namedTargets.flatMap((target) =>
-        this.targetEntriesOf(target)
-          .filter(({ entry }) => !isDnsNameChosenByVm(entry))
-          .flatMap(({ entry, rank }) =>
-            this.addressesOf([entry]).map((address) => [address, { target, rank }] as const),
-          ),
-      ),
-    );
+    this.#matchesByAddress ??= this.#indexTargets(({ addresses }) => addresses);
     return this.#matchesByAddress;
+  }
+
+  #indexTargets<Key>(listRanks: (meaning: TargetMeaning) => Iterable<readonly [Key, number]>) {
+    const index = new Map<Key, TargetMatch[]>();
+    for (const [target, meaning] of this.meaningByTarget)
+      for (const [key, rank] of listRanks(meaning))
+        index.getOrInsert(key, []).push({ target, rank });
+    return index;
   }
 
   /** Returns the targets that match an identity, split by whether they have the lowest rank. */
@@ -280,60 +193,14 @@ export class RuleEvaluator {
     return { applied, ignored };
   }
 
-  #lookUp(name: string, includesSaved: boolean): readonly DnsNameEntry[] {
-    const { table, domain } = this.#names;
-    const { visible, all } = this.#records.getOrInsertComputed(name, () => {
-      const published = [...table.lookUpWithHidden(`${name}.${domain}`)];
-      const visible = published.filter((entry) => table.guard?.allows(entry) ?? true);
-      // A local workload stays protected even if its name has been certified for a host.
-      const hidden = published.filter(
-        (entry) => entry.origin === table.localPeer && !visible.includes(entry),
-      );
-      return { visible, all: visible.concat(hidden, this.#policy.savedRecordsOf(name)) };
-    });
-    return includesSaved ? all : visible;
-  }
-
-  #followAliases(
-    name: string,
-    rankOf: (alias: DnsNameEntry) => number,
-    includesSaved: boolean,
-    maxAliases = Infinity,
-  ): Map<string, number> {
-    const lookUp = (each: string) => this.#lookUp(each, includesSaved);
-    return followAliases([name], { domain: this.#names.domain, lookUp, rankOf, maxAliases });
-  }
-
-  /**
-   * Returns the addresses in the given records, including the IPv6 address derived from each IPv4
-   * address.
-   */
   addressesOf(entries: readonly DnsNameEntry[]): Ip[] {
-    const ofEntry = addressesByEntry(this.#derivedIpv6);
-    return [...new Set(entries.flatMap((entry) => ofEntry(entry)))];
+    return listAddresses(entries, this.facts.ipv6Mapping);
   }
 
   /** Returns a saved record's address, or the addresses that its CNAME leads to. */
   addressesOfRecord({ data }: { readonly data: string }): Ip[] {
     const address = parseIpOrNull(data);
-    return address === null ? this.addressesOf(this.entriesOf(data)) : [address];
-  }
-
-  /**
-   * Resolves a DNS name to the addresses that can be trusted for access control. A DNS record is
-   * trusted if a host's administrator or container engine registered it. Records for names that VMs
-   * chose for themselves are ignored.
-   */
-  trustedAddresses(name: string): ReadonlySet<Ip> {
-    return this.#trustedAddresses.getOrInsertComputed(
-      name,
-      () =>
-        new Set(
-          this.addressesOf(
-            this.sourceNamesOf(name).flatMap((alias) => this.#policy.sourceRecordsOf(alias)),
-          ),
-        ),
-    );
+    return address === null ? this.addressesOf(this.source(data).entries) : [address];
   }
 
   /**
@@ -341,31 +208,23 @@ export class RuleEvaluator {
    * An address is left out if a target with a lower rank matches it.
    */
   targetAddresses(target: string): readonly Ip[] {
-    this.#addressesByTarget ??= groupPairs(
-      [...this.namedAddresses.keys()].flatMap((address) =>
-        [...this.match({ addresses: [address], labels: [] }).applied]
-          .filter(isNamedEndpoint)
-          .map((to) => [to, address] as const),
-      ),
-    );
+    if (this.#addressesByTarget === undefined) {
+      this.#addressesByTarget = new Map();
+      for (const address of this.namedAddresses.keys())
+        for (const to of this.match({ addresses: [address], labels: [] }).applied)
+          if (isNamedEndpoint(to)) this.#addressesByTarget.getOrInsert(to, []).push(address);
+    }
     return this.#addressesByTarget.get(target) ?? [];
-  }
-
-  /**
-   * Returns the IP networks that a rule's source or target covers. For a CIDR, these are the CIDR
-   * itself and the IPv6 network derived from it. For a DNS name, the result is empty.
-   */
-  networksOf(endpoint: string): readonly Cidr[] {
-    const network = parseEndpointCidr(endpoint);
-    return network === null ? [] : this.#derivedIpv6.withDerived([network]);
   }
 
   /** Returns whether a rule's source matches an address. */
   has(endpoint: string, address: Ip): boolean {
-    if (endpoint === ANY_SOURCE_KEYWORD || endpoint === DENY_ALL_SOURCE_KEYWORD)
-      return endpoint === ANY_SOURCE_KEYWORD;
-    if (!endpoint.includes('/')) return this.trustedAddresses(endpoint).has(address);
-    return this.networksOf(endpoint).some((network) => cidrContains(network, address));
+    const { addresses, networks } = this.source(endpoint);
+    return (
+      endpoint === ANY_SOURCE_KEYWORD ||
+      addresses.has(address) ||
+      networks.some((network) => cidrContains(network, address))
+    );
   }
 
   /**
@@ -373,13 +232,12 @@ export class RuleEvaluator {
    * result means that no rule protects it, so it accepts all incoming traffic.
    */
   targetsOf(identity: AllowRuleIdentity): string[] {
-    const { applied } = this.match(identity);
-    return applied.size === 0 ? [] : this.targets.filter((to) => applied.has(to));
+    const positionOf = (target: string): number => this.#positions.get(target) as number;
+    return [...this.match(identity).applied].sort((a, b) => positionOf(a) - positionOf(b));
   }
 
   rulesOf(identity: AllowRuleIdentity): AllowRule[] {
-    const targets = this.targetsOf(identity);
-    return this.rules.filter(({ to }) => targets.includes(to));
+    return this.targetsOf(identity).flatMap((to) => this.rulesByTarget.get(to) ?? []);
   }
 
   /** Returns the ports that a target accepts from public clients, in addition to its rules. */
@@ -402,7 +260,7 @@ export class RuleEvaluator {
     { from, protocol, port }: Omit<ConnectionAttempt, 'to'> | PingAttempt,
   ) {
     const targets = this.targetsOf(destination);
-    const rules = this.rules.filter(({ to }) => targets.includes(to));
+    const rules = this.rulesOf(destination);
     if (this.deniesAll) return { rules, allowing: undefined, isPublished: false, isAllowed: false };
     const allowing = rules.find(
       ({ from: source, ports }) =>
@@ -430,14 +288,14 @@ export class RuleEvaluator {
     const siblings = entries
       .filter((entry) => !isDnsNameChosenByVm(entry) && !entry.containerId.startsWith('weave:'))
       .flatMap(({ origin, containerId }) =>
-        [...this.#names.table.entriesOf(origin)].filter(
+        [...this.facts.table.entriesOf(origin)].filter(
           (entry) => entry.containerId === containerId && entry.tombstone === 0,
         ),
       );
     const selfAssigned = siblings.length > 0 ? [] : entries.filter(isDnsNameChosenByVm);
     return {
       addresses: [address, ...this.addressesOf(siblings)],
-      labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain)),
+      labels: selfAssigned.map(({ hostname }) => stripDnsDomain(hostname, this.facts.domain)),
       isVm: selfAssigned.length > 0,
     };
   }
@@ -451,11 +309,11 @@ export class RuleEvaluator {
     const entries = this.entriesAt(address).sort(
       (a, b) => Number(a.isAutomatic === true) - Number(b.isAutomatic === true),
     );
-    const names = entries.map(({ hostname }) => stripDnsDomain(hostname, this.#names.domain));
-    const mainNames = entries.map((entry) => this.#names.mainNameOf?.(entry));
+    const names = entries.map(({ hostname }) => stripDnsDomain(hostname, this.facts.domain));
+    const mainNames = entries.map((entry) => this.facts.mainNameOf(entry));
     return (
-      names.find((name) => this.targets.includes(name)) ??
-      names.find((name) => this.rules.some(({ from }) => from === name)) ??
+      names.find((name) => this.rulesByTarget.has(name)) ??
+      names.find((name) => this.sources.has(name)) ??
       names.find((name) => mainNames.includes(name)) ??
       names[0] ??
       address
@@ -478,28 +336,6 @@ export class RuleEvaluator {
 
   /** Returns the DNS records that have an address, or the IPv4 address from which it is derived. */
   entriesAt(address: Ip): DnsNameEntry[] {
-    const data = this.#derivedIpv6.toIpv4(address) ?? address;
-    const type = data.includes(':') ? 'AAAA' : 'A';
-    return [...this.#names.table.lookUpReverse(toReverseLookupName({ type, data }))];
+    return lookUpAddress(this.facts.ipv6Mapping.toIpv4(address) ?? address, this.facts);
   }
 }
-
-function groupPairs<K, V>(pairs: readonly (readonly [K, V])[]): Map<K, V[]> {
-  const groups = new Map<K, V[]>();
-  for (const [key, value] of pairs) groups.getOrInsert(key, []).push(value);
-  return groups;
-}
-
-/**
- * Reports whether a DNS record contains a name that a VM chose for itself. Such a name is not
- * trusted, because a VM can choose any name.
- */
-export const isDnsNameChosenByVm = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);
-
-const addressesByEntry = memoise((mapping: Ipv4ToIpv6Mapping) =>
-  memoise(({ data }: DnsNameEntry): readonly Ip[] => {
-    const address = parseIpOrNull(data);
-    const cidrs = address === null ? [] : mapping.withDerived([toHostCidr(address)]);
-    return cidrs.map((cidr) => cidr.address);
-  }),
-);

@@ -4,11 +4,14 @@
  */
 
 import * as z from 'zod';
-import { decodeUtf8 } from '../../../lib/core/bytes.ts';
+import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { DecodeError } from '../../../lib/core/errors.ts';
+import { createFactMap, derive, type Fact } from '../../../lib/core/facts.ts';
+import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
 import { sh } from '../../../lib/core/shell.ts';
 import { isSafeWord } from '../../../lib/core/untrusted-text.ts';
+import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.ts';
 import { RULE_NAME_IGNORED, RULE_NAME_KEPT } from '../problems.ts';
 import {
   formerNameSchema,
@@ -18,7 +21,9 @@ import {
 } from '../state.ts';
 import { formatDnsCommand } from './target-record-trust.ts';
 
-export const NAME_NOTICES_PER_RECORD = 16;
+const NAME_NOTICES_PER_RECORD = 16;
+const MAX_NOTICES = 2000;
+export const MAX_NAME_WARNINGS = 20;
 export const MAX_NAME_HOLDER_CHARS = 100;
 
 const common = { name: ruleNameSchema, address: formerNameSchema.shape.address.optional() };
@@ -49,6 +54,41 @@ const noticeSchema = z.object({
   warning: warningSchema.optional().catch(undefined),
 });
 export type RuleNameNotice = z.infer<typeof noticeSchema>;
+
+/** The notices of the other hosts, sorted by peer name. */
+export type NoticesByHost = readonly (readonly [PeerName, readonly RuleNameNotice[]])[];
+
+/** Collects the notices of other hosts, and publishes this host's. Create it before the mesh starts. */
+export class NoticeExchange {
+  readonly received: Fact<NoticesByHost>;
+  readonly #records: Pick<RecordPubSub, 'publish'>;
+  #published: readonly string[] = [];
+
+  constructor(records: Pick<RecordPubSub, 'publish' | 'subscribe'>, self: PeerName) {
+    const byHost = createFactMap<PeerName, readonly RuleNameNotice[]>();
+    this.#records = records;
+    this.received = derive(() => [...byHost].sort(([a], [b]) => a - b));
+    records.subscribe(HOST_RECORD_TYPE.ruleNames, {
+      decode: decodeRuleNameNotices,
+      onRecords: (host, lists) => {
+        if (lists.length === 0 || host === self) byHost.delete(host);
+        else byHost.set(host, lists.flat().slice(0, MAX_NOTICES));
+      },
+    });
+  }
+
+  publish(all: readonly RuleNameNotice[]): void {
+    const [notices, before] = [all.slice(0, MAX_NOTICES), this.#published];
+    const texts: string[] = [];
+    while (notices.length > 0)
+      texts.push(JSON.stringify(notices.splice(0, NAME_NOTICES_PER_RECORD)));
+    for (let number = 0; number < Math.max(texts.length, before.length); number++) {
+      if (texts[number] === before[number]) continue;
+      this.#records.publish(HOST_RECORD_TYPE.ruleNames, number, encodeUtf8(texts[number] ?? ''));
+    }
+    this.#published = texts;
+  }
+}
 
 /** @throws {DecodeError} If the record is malformed. */
 export function decodeRuleNameNotices(content: Uint8Array): RuleNameNotice[] {

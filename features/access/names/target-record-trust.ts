@@ -7,64 +7,116 @@
  *
  * Even a trusted record from another host can only protect an address that is otherwise open. It
  * ranks below this host's own names, subnet rules and older records, so it never widens access.
- *
- * Rules for a name from `weave dns-add` must keep applying even if the host that published the name
- * stops or loses its role. Every host therefore saves the records that it has accepted, and admins
- * and gateways relay them to hosts that missed them. A saved record is deleted by
- * `weave dns-remove`, or when no rule refers to its name. If its publisher or relay is removed, it
- * passes to closed-records.ts.
  */
 
 import type { DnsNameEntry } from '../../../dns/name-entry.ts';
-import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.ts';
+import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
 import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
-import { cidrContains, type Ip, isIpv6, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { sh } from '../../../lib/core/shell.ts';
-import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
-import type { Mesh } from '../../../mesh/mesh.ts';
-import type { AccessContext } from '../context.ts';
-import type { SavedRecord, StaticRecord } from '../state.ts';
+import type { FormerName, RuleNamesState, SavedRecord, StaticRecord } from '../state.ts';
+import { findHostsOf, type NameFacts } from './name-facts.ts';
 
-/** Determines which hosts are trusted to publish DNS records for the targets of access rules. */
-export interface PublisherCheck {
-  readonly self: PeerName;
+/**
+ * The rank of a subnet, and of a name that a target's own host has given it. If several rule
+ * targets match a workload, VM or host, only those with the lowest rank apply.
+ */
+export const OWN_NAME_RANK = 0;
+/** The rank of the oldest saved record. Each later record ranks one higher. */
+const FIRST_SAVED_RANK = OWN_NAME_RANK + 1;
+const UNSAVED_RANK = Number.MAX_SAFE_INTEGER;
+/**
+ * The target for the addresses that only a removed host had named. It has no rule, so it accepts
+ * nothing, and every other target outranks it.
+ */
+export const CLOSED_TARGET = { name: 'a name of a removed host', rank: Number.MAX_VALUE };
+/** The rank of a DNS record that never selects a target. */
+export const UNTRUSTED_NAME_RANK = Number.POSITIVE_INFINITY;
+
+/** The `weave dns-add` records that this host remembers (saved-records.ts). */
+export type RecordMemory = Pick<RuleNamesState, 'records' | 'closed' | 'deletions'>;
+
+export interface RecordTrust {
   /**
-   * Returns whether a host is an admin, or an approved gateway for the address. If the address is
-   * null, only admins qualify.
+   * Returns the rank with which a DNS record makes `address` the target of an access rule. If
+   * `address` is null, returns the rank that the record has for all addresses.
    */
-  readonly hasRole: (origin: PeerName, address: Ip | null) => boolean;
-  /** Returns the approved gateways that currently offer a route to an address. */
-  readonly gatewaysOf: (address: Ip) => readonly PeerName[];
-  /** Returns the ID of a member's key, or null if the host has no certificate. */
-  readonly keyIdOf: (origin: PeerName) => string | null;
-  readonly isRemoved: Mesh['isRemoved'];
-  readonly isAbsent: (host: PeerName) => boolean;
+  rankOf(entry: DnsNameEntry, address: Ip | null): number;
+  /** Returns the saved copies of a name's DNS records, including records no longer published. */
+  savedRecordsOf(name: string): readonly DnsNameEntry[];
 }
 
-/** Returns whether a host is unreachable, but has not left the network. */
-export const isHostAbsent = (mesh: Mesh, host: PeerName): boolean =>
-  !mesh.canReach(host) && !['left', 'removed'].includes(mesh.peerState(host));
-
-export function createPublisherCheck(
-  { mesh, lans: { directory } }: AccessContext,
-  { members }: PolicyAuthority,
-): PublisherCheck {
+/** Returns how this host ranks records when it enforces the rules. */
+export function createTrust({ records, closed }: RecordMemory, facts: NameFacts) {
+  const { self, domain } = facts;
+  const index = new RecordIndex(records);
+  const toCopy = (record: Parameters<typeof toNameEntry>[0]) => ({
+    ...toNameEntry(record, domain),
+    isSavedCopy: true,
+  });
+  const closedEntries: readonly DnsNameEntry[] = closed.map(({ data }) =>
+    toCopy({ name: CLOSED_TARGET.name, data, origin: self }),
+  );
+  /** Ranks a record that the target's own host does not currently publish. */
+  const rankAsRemote = (entry: DnsNameEntry, address: Ip | null): number => {
+    if (closedEntries.includes(entry)) return CLOSED_TARGET.rank;
+    const position = isStaticEntry(entry)
+      ? index.positionOf(toStaticRecord(entry, domain), entry.origin, address)
+      : null;
+    if (position !== null) return FIRST_SAVED_RANK + position;
+    return facts.hasRole(entry.origin, address) ? UNSAVED_RANK : UNTRUSTED_NAME_RANK;
+  };
   return {
-    self: mesh.topology.self.name,
-    hasRole: (origin, address) =>
-      members.hasAdminCertificate(origin) ||
-      (address !== null && directory.isGatewayFor(origin, address)),
-    gatewaysOf: (address) =>
-      [...directory.listOffers()]
-        .filter(([, lans]) => lans.some((lan) => cidrContains(parseCidr(lan), address)))
-        .map(([host]) => host)
-        .filter((host) => directory.isGatewayFor(host, address)),
-    keyIdOf: (origin) => members.store.acceptedKeyOf(origin)?.keyId ?? null,
-    isRemoved: (origin, keyId) => mesh.isRemoved(origin, keyId),
-    isAbsent: (host) => isHostAbsent(mesh, host),
+    index,
+    rankAsRemote,
+    rankOf(entry: DnsNameEntry, address: Ip | null): number {
+      if (entry.origin !== self || isSavedCopy(entry)) return rankAsRemote(entry, address);
+      // This host's own name is up to local-names.ts.
+      const isHost = entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
+      return isHost ? UNTRUSTED_NAME_RANK : OWN_NAME_RANK;
+    },
+    savedRecordsOf: (name: string): readonly DnsNameEntry[] =>
+      name === CLOSED_TARGET.name ? closedEntries : index.findByName(name).map(toCopy),
   };
 }
+
+/** Returns how each target's own host probably ranks records. */
+export function predictTrust(
+  memory: RecordMemory,
+  formerNames: readonly (FormerName & { readonly origin: PeerName })[],
+  facts: NameFacts,
+): RecordTrust {
+  const { self, domain } = facts;
+  const { index, rankAsRemote, savedRecordsOf } = createTrust(memory, facts);
+  const former = new Map(
+    formerNames.map(({ name, address: data, origin }) => [
+      toNameEntry({ name, data, origin }, domain),
+      name,
+    ]),
+  );
+  const formerByName = Map.groupBy(former.keys(), (entry) => former.get(entry));
+  return {
+    savedRecordsOf: (name) => [...savedRecordsOf(name), ...(formerByName.get(name) ?? [])],
+    rankOf(entry, address) {
+      const { origin } = entry;
+      if (savedRecordsOf(CLOSED_TARGET.name).includes(entry)) return CLOSED_TARGET.rank;
+      if (former.has(entry)) return OWN_NAME_RANK;
+      // An address with no known host counts as local.
+      const hosts = address === null ? [] : findHostsOf(address, facts);
+      const enforcers = hosts.length === 0 || hosts.includes(self) ? [self] : hosts;
+      if (enforcers.includes(origin))
+        return isSavedCopy(entry) ? rankAsRemote(entry, address) : OWN_NAME_RANK;
+      const isLocalOnly =
+        origin === self &&
+        !facts.hasRole(self, address) &&
+        !index.isShared(toStaticRecord(entry, domain), self, address);
+      return isLocalOnly ? UNTRUSTED_NAME_RANK : rankAsRemote(entry, address);
+    },
+  };
+}
+
+export const isSavedCopy = (entry: DnsNameEntry): boolean => 'isSavedCopy' in entry;
 
 /**
  * Returns whether a DNS record is static. A static record is either a CNAME, or an address record
@@ -80,9 +132,6 @@ export const toStaticRecord = (
   name: stripDnsDomain(hostname, domain),
   data: type === 'CNAME' ? stripDnsDomain(data, domain) : data,
 });
-
-export const isSameRecord = (a: StaticRecord, b: StaticRecord): boolean =>
-  a.name === b.name && a.data === b.data;
 
 /** Converts a saved record back to an entry of the name table. */
 export function toNameEntry(
@@ -113,8 +162,8 @@ export function formatDnsCommand(
 }
 
 /** The saved `weave dns-add` records, oldest first and indexed by name. */
-export class SavedRecords {
-  readonly #all: SavedRecord[] = [];
+export class RecordIndex {
+  readonly all: SavedRecord[] = [];
   readonly #positionsByName = new Map<string, number[]>();
 
   /**
@@ -126,28 +175,24 @@ export class SavedRecords {
       const known = this.positionOf(record, record.origin, record.scope);
       if (known === null) {
         const positions = this.#positionsByName.get(record.name) ?? [];
-        this.#positionsByName.set(record.name, [...positions, this.#all.length]);
-        this.#all.push(record);
+        this.#positionsByName.set(record.name, [...positions, this.all.length]);
+        this.all.push(record);
         continue;
       }
-      const saved = this.#all[known] as SavedRecord;
+      const saved = this.all[known] as SavedRecord;
       const isPreferred = (record.relay?.origin ?? -1) <= (saved.relay?.origin ?? -1);
-      if (isPreferred && record.scope === saved.scope) this.#all[known] = record;
+      if (isPreferred && record.scope === saved.scope) this.all[known] = record;
     }
   }
 
-  list(): readonly SavedRecord[] {
-    return this.#all;
-  }
-
   findByName(name: string): readonly SavedRecord[] {
-    return (this.#positionsByName.get(name) ?? []).flatMap((at) => this.#all[at] ?? []);
+    return (this.#positionsByName.get(name) ?? []).flatMap((at) => this.all[at] ?? []);
   }
 
   /** Returns whether a DNS record is saved as one that other hosts trust too. See `positionOf`. */
   isShared(record: StaticRecord, origin: PeerName, address: Ip | null): boolean {
     const position = this.positionOf(record, origin, address);
-    return position !== null && this.#all[position]?.isLocalOnly !== true;
+    return position !== null && this.all[position]?.isLocalOnly !== true;
   }
 
   /**
@@ -156,7 +201,7 @@ export class SavedRecords {
    */
   positionOf(record: StaticRecord, origin: PeerName, address: Ip | null): number | null {
     const position = this.#positionsByName.get(record.name)?.find((at) => {
-      const saved = this.#all[at] as SavedRecord;
+      const saved = this.all[at] as SavedRecord;
       return (
         saved.data === record.data &&
         saved.origin === origin &&

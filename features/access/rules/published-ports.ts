@@ -11,6 +11,7 @@ import {
   isPrivateAddress,
   parseCidr,
 } from '../../../lib/core/ip.ts';
+import type { PublicationEnd } from '../../facts.ts';
 import { type AllowRule, ANY_SOURCE_KEYWORD, parseEndpointCidr } from './rule.ts';
 
 export type RulePorts = NonNullable<AllowRule['ports']>;
@@ -29,11 +30,17 @@ export interface PublishedPorts {
 
 export const NO_PUBLISHED_PORTS: PublishedPorts = { targets: [], nonClients: [] };
 
-export const toRulePorts = (ports: {
-  readonly protocol: 'tcp' | 'udp';
-  readonly first: number;
-  readonly last: number;
-}): RulePorts => ({ ...ports, protocol: ports.protocol === 'tcp' ? 'TCP' : 'UDP' });
+export const toRulePorts = (ports: PublicationEnd['ports']): RulePorts => ({
+  ...ports,
+  protocol: ports.protocol === 'tcp' ? 'TCP' : 'UDP',
+});
+
+/** Returns the rule that opens a target's ports to every source. */
+export const toOpeningRule = (to: string, ports: PublicationEnd['ports']) => ({
+  from: ANY_SOURCE_KEYWORD,
+  to,
+  ports: toRulePorts(ports),
+});
 
 /** Returns whether two ranges have a port in common. Null stands for all ports. */
 export const sharePorts = (a: RulePorts, b: RulePorts | null): boolean =>

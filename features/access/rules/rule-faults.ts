@@ -3,6 +3,7 @@
  * Details, such as the kernel's error message, appear in its own status output.
  */
 import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
+import { createFactMap } from '../../../lib/core/facts.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { parseReasonCode } from '../../../lib/core/untrusted-text.ts';
 import type { Mesh } from '../../../mesh/mesh.ts';
@@ -42,7 +43,7 @@ export class RuleFaultExchange {
   readonly #mesh: Mesh;
   readonly #findLocalFault: () => RuleFault | null;
   /** The fault that each remote host has published. Holds at most one entry for each host. */
-  readonly #remoteFaults = new Map<PeerName, RuleFault>();
+  readonly #remoteFaults = createFactMap<PeerName, RuleFault>();
   #publishedCode = '';
 
   constructor(mesh: Mesh, findLocalFault: () => RuleFault | null) {
@@ -57,8 +58,8 @@ export class RuleFaultExchange {
     });
   }
 
-  /** Publishes this host's fault if it has changed. Call this periodically. */
-  update(): void {
+  /** Publishes this host's fault if it has changed. */
+  publish(): void {
     const code = this.#findLocalFault()?.code ?? '';
     if (code === this.#publishedCode) return;
     this.#mesh.records.publish(HOST_RECORD_TYPE.ruleFault, 0, encodeUtf8(code));

@@ -5,8 +5,11 @@
 
 import { ROOT_DOMAIN } from '../../../lib/core/domain-name.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
+import type { Follower } from '../../../lib/core/io/follower.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { sh } from '../../../lib/core/shell.ts';
+import { truncateText } from '../../../lib/core/untrusted-text.ts';
 import {
   EnforcedPolicies,
   isEnforcedPolicy,
@@ -14,6 +17,7 @@ import {
   type PolicyFormat,
   type SavedPolicy,
 } from '../../../mesh/members/enforced-policies.ts';
+import type { PolicyChange } from '../../../mesh/members/network-membership.ts';
 import { RECORD_UNREADABLE } from '../../../mesh/problems.ts';
 import type { FeatureContext } from '../../../workloads/context.ts';
 import { RULE_UNSIGNED } from '../problems.ts';
@@ -23,9 +27,13 @@ import {
   formatAllowRule,
   formatCanonicalRule,
   formatRuleFileLine,
+  parseAndSortRules,
   parseCanonicalRule,
   toEnforcedRule,
 } from './rule.ts';
+import { listEnforcedRules } from './saved-rules.ts';
+
+const MAX_LOGGED_CHARS = 300;
 
 export interface RuleChange {
   /** The rule's canonical text. */
@@ -35,31 +43,41 @@ export interface RuleChange {
 
 const toEnforcedText = (entry: SavedPolicy): string => formatCanonicalRule(toEnforcedRule(entry));
 
-const listEnforced = ({ entries }: { readonly entries: readonly SavedPolicy[] }): Set<string> =>
-  new Set(entries.filter(isEnforcedPolicy).map(toEnforcedText));
-
-/** Returns the saved access rules that this host must enforce, in canonical text form. */
-export const listSavedRules = ({ signedRules }: AccessState) => listEnforced(signedRules);
+/**
+ * How far the saved rules have caught up with the network since the start: not yet, with the hosts
+ * that could be reached, or with every member.
+ */
+export type RuleArrival = 'pending' | 'partial' | 'complete';
 
 export class RuleSource {
+  /** This changes only after the rules that have arrived are saved. */
+  readonly arrival = new OwnedFact<RuleArrival>('pending');
   readonly #authority: PolicyAuthority;
   readonly #policies: EnforcedPolicies;
+  readonly #follower: Follower;
 
-  /** @param onChange Called after the rules in `state.json` have changed. */
   constructor(
-    { store, env, names }: FeatureContext<unknown, AccessState>,
+    { store, env, names, isSynced, hasWaitedForPeers }: FeatureContext<unknown, AccessState>,
     authority: PolicyAuthority,
-    onChange: () => void,
   ) {
     const domain = names?.domain ?? ROOT_DOMAIN;
     this.#authority = authority;
     this.#policies = new EnforcedPolicies(store.state.signedRules, createRuleFormat(domain), {
       ...authority,
       log: env.log,
-      onChange: (state) => {
-        store.update({ signedRules: state });
-        onChange();
+      onChange: (signedRules) => {
+        const [before, after] = [store.state.signedRules, signedRules].map(listEnforcedRules) as [
+          Set<string>,
+          Set<string>,
+        ];
+        store.update({ signedRules });
+        const [added, removed] = [after.difference(before), before.difference(after)].map(describe);
+        if (added || removed) env.log.info('allow rules changed', { added, removed });
       },
+    });
+    this.#follower = env.scheduler.follow('the saved access rules', () => {
+      this.#policies.update();
+      this.arrival.value = isSynced() ? 'complete' : hasWaitedForPeers() ? 'partial' : 'pending';
     });
     env.health.watch(() => this.#policies.warnings);
   }
@@ -76,17 +94,13 @@ export class RuleSource {
     return this.#policies.unreadable.size > 0;
   }
 
-  /** Processes pending changes to the access rules. Call this periodically. */
-  check(): void {
-    this.#policies.update();
-  }
-
   /**
    * Returns whether a change is still needed, which it is not if the network has already made it.
    * @throws {RequestError} With code `not-admin`, or `rule-unknown` if a rule to remove has not
    *   existed since the last password rotation. A typo must not pass for a removal.
    */
   isNeeded({ text, isActive }: RuleChange): boolean {
+    this.#follower.catchUp();
     const { status, hasUnknownFields = false } = this.#find({ text, isActive })[0] ?? {};
     // Changing a rule requires an admin host, with one exception: a worker may discard an
     // unsigned rule that exists only in its local state.
@@ -108,17 +122,26 @@ export class RuleSource {
     else this.#policies.discard(changes.map(({ text }) => text));
   }
 
+  /** Returns the entries that an admin must sign for changes of readable rules. */
+  toPolicies(changes: readonly RuleChange[]): PolicyChange[] {
+    return changes.map((change) => {
+      const savedVersion = this.#find(change)[0]?.version;
+      return { ...change, type: 'rule', savedVersion };
+    });
+  }
+
   /**
    * Returns the additions and removals needed to replace the network's rules with `wanted`, which
    * is a set of rules in canonical text form.
    */
   diff(wanted: ReadonlySet<string>): RuleChange[] {
+    this.#follower.catchUp();
     // A wanted rule that only this host enforces is added too, so that all hosts receive it.
     const signed = new Set(
       this.#policies.entries.flatMap(({ text, status }) => (status === 'signed' ? text : [])),
     );
     const added = [...wanted.difference(signed)];
-    const removed = [...listEnforced(this.#policies)].filter((text) => !wanted.has(text));
+    const removed = [...listEnforcedRules(this.#policies)].filter((text) => !wanted.has(text));
     return [
       ...added.map((text) => ({ text, isActive: true })),
       ...removed.map((text) => ({ text, isActive: false })),
@@ -139,6 +162,9 @@ export class RuleSource {
     );
   }
 }
+
+const describe = (texts: ReadonlySet<string>): string =>
+  truncateText(parseAndSortRules(texts).map(formatAllowRule).join(', '), MAX_LOGGED_CHARS);
 
 const createRuleFormat = (domain: string): PolicyFormat => ({
   type: 'rule',

@@ -5,6 +5,7 @@
 
 import { LRUCache } from 'lru-cache';
 import type { Protocol } from '../../../host/filter/filter-rule.ts';
+import { memoise } from '../../../lib/core/caches.ts';
 import { isUnicastNetwork } from '../../../lib/core/cidr-validation.ts';
 import { parseHostName, ROOT_DOMAIN, stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
@@ -140,8 +141,10 @@ export const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>
   first === last ? `${first}` : `${first}-${last}`;
 
 /** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
-export const formatCanonicalRule = ({ from, to, ports }: AllowRule): string =>
-  `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`;
+export const formatCanonicalRule = memoise(
+  ({ from, to, ports }: AllowRule): string =>
+    `${from} [${to}]${ports === null ? '' : `:${formatPortRange(ports)}/${ports.protocol}`}`,
+);
 
 /**
  * Parses a rule in the format that `formatCanonicalRule` produces. Returns null unless the text is
@@ -181,9 +184,9 @@ export function toEnforcedRule({
 export const parseAndSortRules = (texts: Iterable<string>): AllowRule[] =>
   [...texts]
     .map((text) => toEnforcedRule({ text }))
-    .map((rule) => ({ rule, key: `${rule.to} ${formatCanonicalRule(rule)}` }))
-    .sort((a, b) => (a.key < b.key ? -1 : 1))
-    .map(({ rule }) => rule);
+    .sort((a, b) => (sortKeyOf(a) < sortKeyOf(b) ? -1 : 1));
+
+const sortKeyOf = memoise((rule: AllowRule) => `${rule.to} ${formatCanonicalRule(rule)}`);
 
 /** Formats a rule for display, such as `web -> db tcp/5432`. */
 export const formatAllowRule = ({ from, to, ports }: AllowRule): string =>

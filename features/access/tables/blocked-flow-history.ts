@@ -12,6 +12,7 @@ import { parseUnicastIpOrNull } from '../../../lib/core/cidr-validation.ts';
 import type { DenialCounter } from '../metrics.ts';
 import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import { formatAllowCommand } from '../rules/rule.ts';
+import type { SavedRules } from '../rules/saved-rules.ts';
 import { SPOOFED_LOG_PREFIX } from './compile-nft-tables.ts';
 
 const MAX_LINES = 20;
@@ -51,7 +52,7 @@ export class BlockedFlowHistory {
     const to = evaluator.displayName(destination);
     // A new workload's first packets can arrive before its name does. Listing them would suggest,
     // after every deployment, that its rule is not working.
-    const hasRule = evaluator.rules.some((rule) => rule.from === from && rule.to === to);
+    const hasRule = evaluator.rulesByTarget.get(to)?.some((rule) => rule.from === from);
     if (hasRule && prefix !== SPOOFED_LOG_PREFIX && isAllowedNow(flow, evaluator)) return;
     this.#denials.count({
       target: to === destination ? null : to,
@@ -105,11 +106,11 @@ export class BlockedFlowHistory {
   }
 
   /** Forgets the flows that the worker gate has refused and that a rule now allows. */
-  handleRulesChanged(listCommands: (() => readonly string[]) | 'all'): void {
+  handleRules({ isFlat, restricting }: SavedRules, domain: string): void {
     if (this.#packetsByFlow.size === 0) return;
-    const commands = listCommands === 'all' ? null : new Set(listCommands());
+    const commands = new Set(restricting.map((rule) => formatAllowCommand(rule, domain)));
     for (const [text, { fix }] of [...this.#packetsByFlow])
-      if (fix && (commands?.has(fix) ?? true)) this.#packetsByFlow.delete(text);
+      if (fix && (isFlat || commands.has(fix))) this.#packetsByFlow.delete(text);
   }
 }
 

@@ -15,6 +15,8 @@
  * have its own packets pass as replies.
  */
 
+import { isDeepStrictEqual } from 'node:util';
+import { LRUCache } from 'lru-cache';
 import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import {
   DROP_NFLOG_GROUP,
@@ -39,16 +41,20 @@ import {
   OVERLAY_INTERFACE_NAME_PREFIX,
   WEAVE_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.ts';
+import { memoise } from '../../../lib/core/caches.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
+  cidrContains,
   FAMILIES,
   type Family,
   formatCidr,
   type Ip,
   ipFamily,
 } from '../../../lib/core/ip.ts';
-import { isDnsNameChosenByVm, type RuleEvaluator } from '../names/rule-evaluator.ts';
+import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
+import { isDnsNameChosenByVm } from '../names/name-meaning.ts';
+import type { RuleEvaluator } from '../names/rule-evaluator.ts';
 import { isStaticEntry } from '../names/target-record-trust.ts';
 import type { PublishedTarget } from '../rules/published-ports.ts';
 import {
@@ -57,12 +63,17 @@ import {
   ANY_SOURCE_KEYWORD,
   formatPortRange,
   isNamedEndpoint,
+  MAX_RULES,
+  parseEndpointCidr,
 } from '../rules/rule.ts';
 import { buildDnsException, DNS_ADDRESS_SET, type DnsPorts } from './dns-exception-rules.ts';
 import {
   compileLanAntiSpoofingRules,
   type LanAntiSpoofingRules,
 } from './lan-anti-spoofing-rules.ts';
+
+/** This covers a source, a target and a filter chain for each of the most rules. */
+const MAX_CACHED_NAMES = 4 * MAX_RULES;
 
 /** The log prefix for packets with a spoofed source address. */
 export const SPOOFED_LOG_PREFIX = 'forged';
@@ -82,7 +93,7 @@ export interface BridgePort extends AllowRuleIdentity {
   readonly hasLostNames?: boolean;
 }
 
-export interface AllowRuleCompilerInput {
+export interface HostDescription {
   readonly bridge: string;
   /**
    * The addresses and name by which allow rules match this host. Null while the router is starting.
@@ -100,9 +111,13 @@ export interface AllowRuleCompilerInput {
   /** The addresses on any host that are protected under a former name. */
   readonly formerTargets: readonly Ip[];
   readonly routes: readonly RoutedNetwork[];
-  readonly isOverlayAddress: (address: Ip) => boolean;
+  /** This host's overlay subnets. */
+  readonly overlay: readonly Cidr[];
   /** The ports and the overlay addresses of the router's DNS server, or null if it is disabled. */
   readonly dns: (DnsPorts & { readonly addresses: readonly Ip[] }) | null;
+}
+
+interface AllowRuleCompilerInput extends HostDescription {
   /** Whether bridged packets pass through conntrack. */
   readonly hasBridgeConntrack: boolean;
   /** Whether the kernel supports conntrack labels. */
@@ -147,10 +162,14 @@ const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 /** Generates one nftables rule for each IP family. */
 const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
   FAMILIES.map((family) => rule(ipKeyword(family), family));
-const shortHash = (end: string): string => hashForNftName(end).slice(0, 12);
+const hashes = new LRUCache<string, string>({
+  max: MAX_CACHED_NAMES,
+  memoMethod: (text) => hashForNftName(text).slice(0, 12),
+});
+const shortHash = (text: string): string => hashes.memo(text);
 
 function addressSets(name: string, all: Iterable<Ip>): NftSets {
-  const addresses = [...all];
+  const addresses = [...new Set(all)];
   return Object.fromEntries(
     FAMILIES.map((family) => [
       `${name}${family}`,
@@ -162,63 +181,95 @@ function addressSets(name: string, all: Iterable<Ip>): NftSets {
   );
 }
 
+const endpointSets = new LRUCache<string, { addresses: Iterable<Ip>; sets: NftSets }>({
+  max: MAX_CACHED_NAMES,
+});
+
+/** Returns the sets of named endpoints. Unchanged ones keep their identity, which spares a diff. */
+function namedSets(
+  side: 'from' | 'to',
+  names: readonly string[],
+  addressesOf: (name: string) => Iterable<Ip>,
+): NftSets {
+  const all = {};
+  for (const name of names) {
+    const [prefix, addresses] = [`${side}-${shortHash(name)}-`, addressesOf(name)];
+    let last = endpointSets.get(prefix);
+    if (last === undefined || !isDeepStrictEqual(last.addresses, addresses)) {
+      last = { addresses, sets: addressSets(prefix, addresses) };
+      endpointSets.set(prefix, last);
+    }
+    Object.assign(all, last.sets);
+  }
+  return all;
+}
+
 export function compileAllowTables(
   all: RuleEvaluator,
   state: AllowRuleCompilerInput,
 ): readonly NftTableSpec[] {
-  const evaluator = selectLocalRules(all, state);
-  const { namedSources: sources, namedTargets } = evaluator;
-  // No local port may use the address of any rule's source, wherever that rule's target runs.
-  const sourceAddresses = all.namedSources.flatMap((name) => [...all.trustedAddresses(name)]);
-  const protectedPorts = state.ports.filter((port) => evaluator.targetsOf(port).length > 0);
-  const protectedHost =
-    state.hostIdentity !== null && evaluator.targetsOf(state.hostIdentity).length > 0
-      ? [state.hostIdentity]
-      : [];
-  const sets: NftSets = Object.assign(
-    addressSets('protected', [
-      ...sourceAddresses,
-      ...[...protectedPorts, ...protectedHost].flatMap((target) => target.addresses),
-    ]),
-    ...sources.map((name) =>
-      addressSets(`from-${shortHash(name)}-`, evaluator.trustedAddresses(name)),
-    ),
-  );
-  const targetSets = (addressesOf: (to: string) => Ip[]): NftSets =>
-    Object.assign(
-      addressSets('targets', namedTargets.flatMap(addressesOf)),
-      ...namedTargets.map((to) => addressSets(`to-${shortHash(to)}-`, addressesOf(to))),
+  const isInOverlay = new Map<Ip, boolean>();
+  const isOverlayAddress = (address: Ip): boolean =>
+    isInOverlay.getOrInsertComputed(address, () =>
+      state.overlay.some((subnet) => cidrContains(subnet, address)),
     );
+  const evaluator = selectLocalRules(all, state, isOverlayAddress);
+  const { namedSources, namedTargets } = evaluator;
+  // No local port may use the address of any rule's source, wherever that rule's target runs.
+  const sourceAddresses = [...new Set(all.sources.values().flatMap(({ addresses }) => addresses))];
+  const localTargets = [state.ports, state.hostIdentity ?? []]
+    .flat()
+    .filter((each) => evaluator.targetsOf(each).length > 0);
+  const sets: NftSets = {
+    ...addressSets('protected', [
+      ...sourceAddresses,
+      ...localTargets.flatMap((target) => target.addresses),
+    ]),
+    ...namedSets('from', namedSources, (name) => all.source(name).addresses),
+  };
+  const targetSets = (addressesOf: (to: string) => Ip[]): NftSets => ({
+    ...addressSets('targets', namedTargets.flatMap(addressesOf)),
+    ...namedSets('to', namedTargets, addressesOf),
+  });
   const vms = state.vms.map((vm) => ({ ...vm, targets: evaluator.targetsOf(vm) }));
   const vmAddresses = new Set(vms.flatMap(({ addresses }) => addresses));
   const selected = (to: string): Ip[] => [
     ...all.targetAddresses(to).filter((address) => !vmAddresses.has(address)),
     ...vms.flatMap(({ targets, addresses }) => (targets.includes(to) ? addresses : [])),
   ];
-  const published = (to: string): Ip[] => [...selected(to), ...all.addressesOf(all.entriesOf(to))];
-  const isSource = all.rules.some(
-    ({ from }) =>
-      from !== ANY_SOURCE_KEYWORD && state.hostAddresses.some((address) => all.has(from, address)),
-  );
+  const published = (to: string): Ip[] => [
+    ...selected(to),
+    ...all.addressesOf(all.target(to).entries),
+  ];
+  const isSource = all.sources
+    .keys()
+    .some(
+      (from) =>
+        from !== ANY_SOURCE_KEYWORD && state.hostAddresses.some((each) => all.has(from, each)),
+    );
+  const selectedSets = targetSets(selected);
   const hostSets = {
     ...sets,
-    ...targetSets(selected),
+    ...selectedSets,
     // These sets include the targets on other hosts, regardless of which host published the name.
     ...addressSets(
       'all-targets',
       isSource ? [...state.formerTargets, ...all.namedTargets.flatMap(published)] : [],
     ),
   };
+  const remoteVms = namedTargets.flatMap((to) => remoteVmAddresses(to, all, state));
   const portSets = {
     ...sets,
-    ...targetSets((to) => [...selected(to), ...remoteVmAddresses(to, all, state)]),
-    ...addressSets('overlay-sources', sourceAddresses.filter(state.isOverlayAddress)),
+    ...(remoteVms.length === 0
+      ? selectedSets
+      : targetSets((to) => [...selected(to), ...remoteVmAddresses(to, all, state)])),
+    ...addressSets('overlay-sources', sourceAddresses.filter(isOverlayAddress)),
     ...addressSets('vms', [
-      ...state.vms.flatMap(({ addresses }) => addresses),
-      ...namedTargets.flatMap((to) => remoteVmAddresses(to, all, state)),
+      ...vmAddresses,
+      ...remoteVms,
       // An operator can name a VM's address too. LAN addresses are left out, because the host's
       // other bridges may carry them.
-      ...namedTargets.flatMap(selected).filter(state.isOverlayAddress),
+      ...namedTargets.flatMap(selected).filter(isOverlayAddress),
     ]),
   };
   const chains = sharedChains(evaluator, state.routes);
@@ -237,8 +288,11 @@ export function compileAllowTables(
  * left out only if nothing here has that name, and all of its addresses are those of other hosts'
  * workloads. A port that the router did not create may lead to any address.
  */
-function selectLocalRules(all: RuleEvaluator, state: AllowRuleCompilerInput): RuleEvaluator {
-  const { hostIdentity, ports, vms, isOverlayAddress } = state;
+function selectLocalRules(
+  all: RuleEvaluator,
+  { hostIdentity, ports, vms }: HostDescription,
+  isOverlayAddress: (address: Ip) => boolean,
+): RuleEvaluator {
   const identities = [...(hostIdentity === null ? [] : [hostIdentity]), ...ports, ...vms];
   const local = new Set(identities.flatMap((each) => [...all.match(each).applied]));
   const hasForeignPorts = ports.some(({ kind }) => kind === 'foreign');
@@ -248,21 +302,21 @@ function selectLocalRules(all: RuleEvaluator, state: AllowRuleCompilerInput): Ru
     isDnsNameChosenByVm(entry) ||
     !isOverlayAddress(entry.data as Ip);
   return all.withTargets(
-    (to) => !isNamedEndpoint(to) || local.has(to) || all.candidateEntriesOf(to).some(mayBeHere),
+    (to) => !isNamedEndpoint(to) || local.has(to) || all.target(to).candidates.some(mayBeHere),
   );
 }
 
 /** Returns the addresses and networks for which the tables accept only what a rule allows. */
 export function listProtectedTargets(
   evaluator: RuleEvaluator,
-  { hostIdentity, ports, vms }: AllowRuleCompilerInput,
+  { hostIdentity, ports, vms }: HostDescription,
 ): string[] {
   if (hostIdentity === null) return [];
   const identities = [hostIdentity, ...ports, ...vms];
   const targets = [
     ...identities.flatMap((each) => (evaluator.targetsOf(each).length > 0 ? each.addresses : [])),
     ...evaluator.namedTargets.flatMap((to) => evaluator.targetAddresses(to)),
-    ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(formatCidr)),
+    ...evaluator.targetNetworks.map(formatCidr),
   ];
   return [...new Set(targets)].sort();
 }
@@ -278,7 +332,7 @@ function remoteVmAddresses(
   { vms }: AllowRuleCompilerInput,
 ): Ip[] {
   return evaluator
-    .addressesOf(evaluator.entriesOf(to).filter(isDnsNameChosenByVm))
+    .addressesOf(evaluator.target(to).entries.filter(isDnsNameChosenByVm))
     .filter((address) => !vms.some((vm) => vm.addresses.includes(address)))
     .filter((address) => evaluator.targetsOf({ addresses: [address], labels: [] }).length === 0);
 }
@@ -292,13 +346,12 @@ const matchNetwork = (network: Cidr): string =>
  * by destination address, for targets that don't have their own bridge port.
  */
 function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]): NftChains {
-  const rulesByTarget = new Map<string, AllowRule[]>();
-  for (const rule of evaluator.rules) rulesByTarget.getOrInsert(rule.to, []).push(rule);
+  const render = renderersOf(evaluator.facts.ipv6Mapping);
   const allowChains = evaluator.targets.map((to) => {
-    const rules = (evaluator.deniesAll ? [] : (rulesByTarget.get(to) ?? []))
-      .flatMap((rule) => compile(rule, evaluator))
-      .map((rule) => renderRule(rule, 'ingress', 'accept'));
-    return [`allow-${shortHash(to)}`, { rules }];
+    const rules = (!evaluator.deniesAll && evaluator.rulesByTarget.get(to)) || [];
+    // A single rule keeps its list, which spares a diff.
+    const lines = rules.length === 1 ? render(rules[0] as AllowRule) : rules.flatMap(render);
+    return [`allow-${shortHash(to)}`, { rules: lines }];
   });
   const targetJumps = jumpsByAddress(evaluator);
   const closedLans = routes.filter(({ isServedLocally }) => isServedLocally && evaluator.deniesAll);
@@ -322,7 +375,7 @@ function jumpsByAddress(evaluator: RuleEvaluator): string[] {
   const matchesOf = (to: string): string[] =>
     isNamedEndpoint(to)
       ? perFamily((ip, family) => `${ip} daddr @to-${shortHash(to)}-${family}`)
-      : evaluator.networksOf(to).map(matchNetwork);
+      : evaluator.target(to).networks.map(matchNetwork);
   return evaluator.targets.flatMap((to) =>
     matchesOf(to).map((match) => `${match} jump allow-${shortHash(to)}`),
   );
@@ -330,11 +383,17 @@ function jumpsByAddress(evaluator: RuleEvaluator): string[] {
 
 const toTargets = (evaluator: RuleEvaluator, set = 'targets'): string[] => [
   ...perFamily((ip, family) => `${ip} daddr @${set}${family}`),
-  ...evaluator.targets.flatMap((to) => evaluator.networksOf(to).map(matchNetwork)),
+  ...evaluator.targetNetworks.map(matchNetwork),
 ];
 
+const renderersOf = memoise((mapping: Ipv4ToIpv6Mapping) =>
+  memoise((rule: AllowRule): readonly string[] =>
+    compile(rule, mapping).map((each) => renderRule(each, 'ingress', 'accept')),
+  ),
+);
+
 /** Converts an allow rule into filter rules. */
-function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
+function compile({ from, ports }: AllowRule, mapping: Ipv4ToIpv6Mapping): Rule[] {
   const rest = {
     protocol: ports?.protocol ?? null,
     ports: ports && [[ports.first, ports.last] as const],
@@ -349,7 +408,8 @@ function compile({ from, ports }: AllowRule, evaluator: RuleEvaluator): Rule[] {
       ...rest,
     }));
   }
-  return evaluator.networksOf(from).map((cidr) => {
+  const network = parseEndpointCidr(from);
+  return mapping.withDerived(network === null ? [] : [network]).map((cidr) => {
     const peer = { kind: 'block', cidr, except: [] } as const;
     return { family: ipFamily(cidr.address), peer, ...rest };
   });

@@ -32,7 +32,7 @@ export function compileLanAntiSpoofingRules(
   evaluator: RuleEvaluator,
   addresses: readonly Ip[],
 ): LanAntiSpoofingRules {
-  const subnets = evaluator.rules.flatMap(({ from }) => evaluator.networksOf(from));
+  const subnets = [...evaluator.sources.values()].flatMap(({ networks }) => networks);
   const checked = routes.filter(
     ({ network }) =>
       subnets.some((subnet) => cidrsOverlap(subnet, network)) ||
@@ -49,7 +49,7 @@ export function compileLanAntiSpoofingRules(
   // An access rule for an IPv4 source also matches the IPv6 address derived from it. LAN machines
   // never have such an IPv6 address, so any packet that uses one is spoofed.
   const derived = checked
-    .flatMap(({ network }) => evaluator.networksOf(formatCidr(network)))
+    .flatMap(({ network }) => evaluator.facts.ipv6Mapping.withDerived([network]))
     .filter(({ address }) => isIpv6(address))
     .map((network) => `meta protocol ip6 ip6 saddr ${formatCidr(network)}`);
   return {

@@ -30,11 +30,6 @@ import { followWorkloadRoutes } from './workload-routes.ts';
 const NEEDS_ADDRESS = `${NO_ADDRESS.reason}; ${NO_ADDRESS.fix.text}`;
 const USES_EXIT_NODE = "this host uses an exit node itself; run 'weave route use none' first";
 
-export interface PingRules {
-  /** Returns whether the access rules block this host's pings to an address. */
-  blocksPing(address: Ip): boolean;
-}
-
 export class LanRouteService {
   readonly directory: RouteDirectory;
   /** The routes to LANs that the kernel has. */
@@ -57,6 +52,12 @@ export class LanRouteService {
     facts.approvedLans.provide(() => this.directory.approvals?.listLans() ?? []);
     facts.offeredLans.provide(() => this.directory.listOffers());
     facts.routedLans.provide(() => this.plan.routedNetworks);
+    facts.isExitNode.provide(() => context.store.state.isExitNode);
+    facts.lanProbeTargets.provide(() =>
+      this.plan.statuses.flatMap((it) =>
+        it.kind === 'routed' ? [...it.probeTargets, it.via] : [],
+      ),
+    );
     host.facts.lans.provide(() => this.plan.firewall);
     host.facts.forwardingDevices.provide(() => this.#listForwardingDevices());
     const kernelPlan = host.reconciler.add(scope, {
@@ -224,14 +225,14 @@ export class LanRouteService {
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */
-  async diagnose(rules: PingRules | null): Promise<Problem[]> {
+  async diagnose(): Promise<Problem[]> {
     const { ip, netns } = this.#context.hostDeps;
     const localRoutes = this.#readHostSnapshot().routes.filter((route) => !isDefaultRoute(route));
     const host = {
       bridge: this.#context.config.bridge,
       localRoutes: localRoutes.map(({ destination }) => destination),
       egressDevice: (address: Ip) => ip.egressDevice(netns.host, address),
-      blocksPing: (address: Ip) => rules?.blocksPing(address) ?? false,
+      blocksPing: (address: Ip) => this.#context.facts.blockedPings.value.includes(address),
       ping: this.#prober.ping,
     };
     const checks = this.plan.statuses.map((status) => diagnoseRoute(status, host));

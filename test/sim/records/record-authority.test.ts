@@ -3,18 +3,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsNameTable } from '../../../dns/name-table.ts';
-import { RuleNameTracker } from '../../../features/access/names/rule-name-tracker.ts';
-import {
-  createPublisherCheck,
-  toNameEntry,
-} from '../../../features/access/names/target-record-trust.ts';
+import { createNameFacts } from '../../../features/access/names/name-facts.ts';
+import { toNameEntry } from '../../../features/access/names/target-record-trust.ts';
 import { parseRule } from '../../../features/access/rules/rule.ts';
 import { EMPTY_RULE_NAMES } from '../../../features/access/state.ts';
 import type { Ip } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import { authorityOf, MemoryState } from '../../support/policy-authority.ts';
-import { rulesContext } from '../../support/rules-context.ts';
+import { createRuleNames, rulesContext } from '../../support/rules-context.ts';
 import { type MemberNode, MembersWorld } from '../world/members-world.ts';
 import { SeededRandom } from '../world/seeded-random.ts';
 
@@ -36,23 +33,12 @@ function start() {
     const domain = 'weave.local.';
     const rules = [parseRule('web', 'db')];
     if (origin) table.merge([toNameEntry({ name: 'db', data: ADDRESS, origin }, domain)], true);
-    const names = new RuleNameTracker(rulesContext({ store }));
-    names.connect({
-      names: { table, domain },
-      publishers: createPublisherCheck(rulesContext({ mesh }), authorityOf(members)),
-      records: { publish: () => {}, subscribe: () => {} },
-      nicknameOf: String,
-      onChange: () => {},
-    });
-    names.update(rules, {
-      host: { label: 'host', addresses: [] },
-      workloads: [],
-      vms: [],
-      isDetached: () => false,
-    });
-    const evaluator = names.createEvaluator(rules, 'enforce');
+    const context = rulesContext({ mesh, localPeer: name, names: { table, domain } });
+    const facts = createNameFacts(context, authorityOf(members));
+    const names = createRuleNames({ store, rules: () => rules, facts: () => facts });
+    names.save();
     // A removed host's address stays closed, which also makes it a target, but not this rule's.
-    return evaluator.targetsOf({ addresses: [ADDRESS], labels: [] }).includes('db');
+    return names.enforced.targetsOf({ addresses: [ADDRESS], labels: [] }).includes('db');
   };
   return { world, admin, publisher, observer, rotate, isTarget };
 }

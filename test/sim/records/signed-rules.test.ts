@@ -8,7 +8,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RuleDiagnostics } from '../../../features/access/explain/rule-diagnostics.ts';
-import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { listEnforcedRules } from '../../../features/access/rules/saved-rules.ts';
 import { accessStateSchema } from '../../../features/access/state.ts';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { silentLogger } from '../../../lib/core/log.ts';
@@ -17,7 +18,7 @@ import type { NetworkMembership } from '../../../mesh/members/network-membership
 import { testEnv } from '../../support/env.ts';
 import { authorityOf, MemoryState, POLICY_PASSWORD } from '../../support/policy-authority.ts';
 import { problemLines } from '../../support/problems.ts';
-import { rulesContext } from '../../support/rules-context.ts';
+import { fakeEnforcement, rulesContext } from '../../support/rules-context.ts';
 import { forSeeds, type SeededRandom } from '../world/seeded-random.ts';
 import { SimNetwork } from '../world/sim-network.ts';
 import type { SimNode } from '../world/sim-node.ts';
@@ -51,7 +52,7 @@ class Host {
   }
 
   get rules(): string {
-    return [...listSavedRules(this.store.state)].sort().join(', ');
+    return [...listEnforcedRules(this.store.state.signedRules)].sort().join(', ');
   }
 
   get warnings(): string {
@@ -63,14 +64,21 @@ class Host {
     this.node = this.#network.addNode({ name: this.#name, channels: [], password });
     const { mesh } = this.node;
     const authority = authorityOf(this.members, () => mesh.isMembershipSynced());
-    const onChange = (): void => void this.history.add(this.rules);
+    const { store } = this;
+    const update: typeof store.update = (change) => {
+      store.update(change);
+      this.history.add(this.rules);
+    };
+    const recorded = {
+      update,
+      get state() {
+        return store.state;
+      },
+    };
     this.history.clear();
-    this.source = new RuleSource(
-      rulesContext({ store: this.store, env: this.env }),
-      authority,
-      onChange,
-    );
-    onChange();
+    this.history.add(this.rules);
+    this.env.scheduler.stop();
+    this.source = new RuleSource(rulesContext({ store: recorded, env: this.env }), authority);
     this.node.connect(peers.map(({ node }) => node));
   }
 
@@ -93,7 +101,8 @@ function scenario(
       const run = (seconds = 90): void => {
         for (let count = 0; count < seconds; count++) {
           network.run(1000);
-          for (const { node, source } of [h1, h2]) if (node.alive) node.input(() => source.check());
+          for (const { node, env } of [h1, h2])
+            if (node.alive) node.input(() => env.scheduler.catchUp());
         }
       };
       h1.start(POLICY_PASSWORD);
@@ -135,7 +144,7 @@ scenario(
   'a host keeps enforcing access rules after losing its membership records',
   (h1, h2, run) => {
     h2.start(POLICY_PASSWORD);
-    h2.source.check();
+    h2.env.scheduler.catchUp();
     assert.match(h2.warnings, /web -> db is not signed .* still enforces it/);
     h2.node.connect([h1.node]);
     run();
@@ -209,7 +218,7 @@ scenario(
     h1.node.input(() => h1.members.setPolicies([{ type: 'rule', text, isActive: true }]));
     run(5);
     const diagnostics = new RuleDiagnostics(
-      rulesContext({ source: h2.source, enforcement: { rules: [] } }),
+      rulesContext({ source: h2.source, enforcement: fakeEnforcement([]) }),
     );
     const lines = ['unknown: some rules require a newer version; upgrade Weave Net on this host'];
     assert.deepEqual(diagnostics.explain('10.32.0.1', '10.32.0.2', '80'), { allowed: null, lines });

@@ -55,7 +55,10 @@ export const IDLE_RECONCILER: Pick<Reconciler, 'add'> = {
       state: { kind: 'inherited', hasTables: false },
       problem: null,
       pending: null,
-      guard: (update) => update(),
+      guard: (update) => {
+        update();
+        return {};
+      },
       settle: async () => {},
       commit: async () => {},
     }),

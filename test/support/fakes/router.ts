@@ -112,7 +112,6 @@ export class FakeRouter {
             diagnose: async () => [],
           },
         }),
-        null,
       ),
       ...createAllowRuleRoutes({
         confirm: async () => ({ count: 0, unconfirmed: [] }),

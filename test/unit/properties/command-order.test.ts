@@ -157,7 +157,7 @@ test("a host's tables ignore the publications of other hosts, which choose their
     'publish server:80 cabin:80',
     'publish server:81 db:81',
   );
-  const { targets } = enforcement.names.createEvaluator([], 'enforce').published;
+  const { targets } = enforcement.names.enforced.published;
   assert.deepEqual(
     targets.map(({ address }) => address),
     [MACHINES['db']?.[0]],

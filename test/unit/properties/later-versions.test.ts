@@ -3,7 +3,8 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { decodeRuleNameNotices } from '../../../features/access/names/rule-name-notices.ts';
-import { listSavedRules, RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { RuleSource } from '../../../features/access/rules/rule-source.ts';
+import { listEnforcedRules } from '../../../features/access/rules/saved-rules.ts';
 import { accessStateSchema } from '../../../features/access/state.ts';
 import { NetworkDirectory } from '../../../features/docker/network-directory.ts';
 import { encodeNetworkEntries } from '../../../features/docker/network-entry.ts';
@@ -48,10 +49,10 @@ function openRules(members: NetworkMembership, saved: unknown = {}) {
   const store = new MemoryState(accessStateSchema.parse(saved));
   const env = testEnv();
   const authority = authorityOf(members, () => false);
-  const source = new RuleSource(rulesContext({ store, env }), authority, () => {});
+  const source = new RuleSource(rulesContext({ store, env }), authority);
   const enforced = (): string[] => {
-    source.check();
-    return [...listSavedRules(store.state)];
+    env.scheduler.catchUp();
+    return [...listEnforcedRules(store.state.signedRules)];
   };
   return { source, store, enforced, warnings: () => problemLines(env.health).join() };
 }

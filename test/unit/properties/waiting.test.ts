@@ -10,7 +10,6 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
-import { PublishedPortRules } from '../../../features/access/commands/published-port-rules.ts';
 import { Enforcement } from '../../../features/access/enforcement.ts';
 import { accessStateSchema } from '../../../features/access/state.ts';
 import { HostNetwork } from '../../../host/host-network.ts';
@@ -33,10 +32,11 @@ import { PeerHostnameResolver } from '../../../router/peers/peer-hostname-resolv
 import { SeededRandom } from '../../sim/world/seeded-random.ts';
 import { SimNetwork } from '../../sim/world/sim-network.ts';
 import type { SimNode } from '../../sim/world/sim-node.ts';
-import { fake, testContext } from '../../support/context.ts';
+import { testContext } from '../../support/context.ts';
 import { testEnv } from '../../support/env.ts';
 import { hostNetworkContext } from '../../support/fakes/host-store.ts';
 import { withFakeNftables } from '../../support/fakes/nftables.ts';
+import { MemoryState } from '../../support/policy-authority.ts';
 import { projectRoot } from '../../support/vectors.ts';
 import { ScriptedAllocator } from '../ipam/io/scripted-machine.ts';
 
@@ -212,8 +212,6 @@ const WAITS: Readonly<Record<string, Wait>> = {
   },
   'the wait for a plan, such as that of the access rules': {
     covers: [
-      'features/access/enforcement.ts #settle commit',
-      'features/access/commands/published-port-rules.ts commit',
       'features/access/commands/rule-commands.ts #commit',
       'features/publications/publication-service.ts commit',
       'features/docker/networks/network-coordinator.ts waitUntilIsolated',
@@ -226,11 +224,9 @@ const WAITS: Readonly<Record<string, Wait>> = {
     ],
     async create(world) {
       const { deps: hostDeps, assertApplied } = createSlowHost(world);
-      const state = accessStateSchema.parse({});
-      const update = (change: object): void => void Object.assign(state, change);
-      const store = { state, update, flush: async () => {} };
+      const store = new MemoryState(accessStateSchema.parse({}));
       const host = new HostNetwork(hostNetworkContext(hostDeps, HOST_OPTIONS));
-      const enforcement = new Enforcement(
+      const enforcement = await Enforcement.start(
         testContext({
           host,
           hostDeps,
@@ -238,16 +234,19 @@ const WAITS: Readonly<Record<string, Wait>> = {
           store,
         }),
       );
-      await enforcement.start();
-      const portRules = new PublishedPortRules(enforcement, fake({}), '');
       const sources = { own: 0, other: 0 };
       const change = (side: keyof typeof sources): void => {
         sources[side] += 1;
         const entries = [`10.1.${sources.own}.0/24`, `10.2.${sources.other % 256}.0/24`].map(
-          (source) => ({ status: 'signed', text: `${source} [10.32.0.0/24]` }),
+          (source) =>
+            ({
+              status: 'signed',
+              author: 1,
+              version: 1,
+              text: `${source} [10.32.0.0/24]`,
+            }) as const,
         );
-        update({ signedRules: { ...state.signedRules, entries } });
-        enforcement.applySavedRules();
+        store.update({ signedRules: { caKey: null, entries } });
       };
       return {
         disturb: () => change('other'),
@@ -257,8 +256,6 @@ const WAITS: Readonly<Record<string, Wait>> = {
           assertApplied(`10.1.${sources.own}.0`);
           change('own');
           await enforcement.admitWorkload('web');
-          change('own');
-          await portRules.commit();
           assertApplied(`10.1.${sources.own}.0`);
         },
       };

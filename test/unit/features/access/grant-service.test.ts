@@ -5,9 +5,11 @@ import { test } from 'node:test';
 import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { AddressGuardTable } from '../../../../fastdp/address-guard.ts';
-import type { GrantsContext } from '../../../../features/access/context.ts';
 import { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import type { GrantsContext } from '../../../../features/access/guards/guarded-names.ts';
+import type { ApprovedLan } from '../../../../features/facts.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.ts';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { cidrContains, parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
@@ -21,11 +23,10 @@ const DOMAIN = 'weave.local.';
 const NETWORKS = ['front', 'private'].map((network, index) => ({
   origin: CABIN,
   network,
-  kind: 'automatic',
   subnet: parseCidr(`10.48.${index}.0/24`),
 }));
 
-function setUp(lans: ReturnType<GrantsContext['listLans']> = [], localPeer = HOME) {
+function setUp(lans: ApprovedLan[] = [], localPeer = HOME) {
   const members = createMember(HOME);
   for (const [name, label] of [
     [CABIN, 'cabin'],
@@ -39,8 +40,8 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = [], localPeer = HOM
   const table = new DnsNameTable(HOME, new HostNameGuard(DOMAIN, () => members.hostNames));
   const state = {
     guard: null as AddressGuardTable | null,
-    rules: [] as string[],
   };
+  const rules = new OwnedFact<string[]>([]);
   const context = fake<GrantsContext>({
     ...testContext({
       localPeer,
@@ -51,47 +52,33 @@ function setUp(lans: ReturnType<GrantsContext['listLans']> = [], localPeer = HOM
     }),
     sleeve: { setAddressGuard: (guard) => void Object.assign(state, { guard }) },
     enforcement: {
-      get ruleNames() {
-        return { sources: state.rules, all: state.rules };
-      },
-    },
-    listLans: () => lans,
-    listPlacedNames: () => [],
-    docker: {
-      directory: {
-        claims: NETWORKS,
-        listUngranted: () => [],
-        listOwnSubjects: () => ['network:shop'],
+      get rules() {
+        return { sourceNames: rules.value, names: rules.value };
       },
     },
   });
+  context.facts.approvedLans.provide(() => lans);
+  context.facts.dockerClaims.provide(() => NETWORKS);
+  context.facts.ownDockerSubjects.provide(() => ['network:shop']);
   const service = new GrantService(context, authorityOf(members));
-  const update = (): void => {
-    service.invalidate();
-    service.update();
-  };
+  const update = (): void => service.guard([]);
   members.subscribe(update);
   update();
-  let isAffected = false;
-  table.subscribe((entry) => {
-    isAffected ||= entry === null || service.dependsOn(entry);
-  });
   let version = 0;
   return {
     service,
     members,
-    state,
+    rules,
     table,
     publish(origin: PeerName, name: string, data: string, fields = {}) {
       const type = data.endsWith('.') ? 'CNAME' : 'A';
       const record = { hostname: `${name}.${DOMAIN}`, type, data, origin } as const;
       table.merge([{ ...record, containerId: 'c1', version: ++version, tombstone: 0, ...fields }]);
-      if (isAffected) update();
-      isAffected = false;
+      update();
     },
     addRule(name: string): string[] {
       const granted = service.grantToHolders([name]);
-      state.rules.push(name);
+      rules.value = [...rules.value, name];
       update();
       return granted;
     },
@@ -149,11 +136,10 @@ test("a new rule does not grant a worker the name of an admin's workload", () =>
 });
 
 test("an admin's names and addresses stay guarded while its records are withheld", () => {
-  const { publish, service, table, resolve, usersOf } = setUp();
+  const { publish, table, resolve, usersOf } = setUp();
   publish(CABIN, 'db', '10.32.0.2');
   table.dropPeer(CABIN);
   publish(SERVER, 'db', '10.32.0.3');
-  service.release(service.listReleasable());
   assert.deepEqual([resolve('db'), usersOf('10.32.0.2')], [[], []]);
 });
 
@@ -161,15 +147,15 @@ test('an address is freed only after nftables has stopped trusting it', () => {
   const { publish, addRule, service, usersOf } = setUp();
   publish(SERVER, 'web', '10.32.0.3');
   addRule('web');
+  const trusted = service.addresses;
   publish(SERVER, 'web', '10.32.0.3', { tombstone: 1 });
-  const releasable = service.listReleasable();
+  const pending = service.addresses;
+  service.guard([trusted, pending]);
   assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
-  // The name returns while nftables is being updated, and goes again before the next update.
-  publish(SERVER, 'web', '10.32.0.3');
-  service.release(releasable);
+  // The name goes again while tables that trust it are being written.
+  service.guard([pending, trusted]);
   assert.deepEqual(usersOf('10.32.0.3'), [SERVER]);
-  publish(SERVER, 'web', '10.32.0.3', { tombstone: 1 });
-  service.release(service.listReleasable());
+  service.guard([pending]);
   assert.deepEqual(usersOf('10.32.0.3'), [SERVER, OTHER]);
 });
 
@@ -179,7 +165,6 @@ test('withdrawing a name takes its address away, and a typo is refused', () => {
   addRule('db');
   assert.throws(() => service.change('server', ['bd'], false), /no grant for bd/);
   service.change('server', ['db'], false);
-  service.release(service.listReleasable());
   assert.deepEqual(usersOf('10.32.0.3'), []);
   assert.match(service.explain('10.32.0.3')?.fix ?? '', /'weave grant server db'/);
 });
@@ -215,7 +200,6 @@ test("a replica shares an admin's names only with a grant, on a common network",
     for (const name of ['app', 'db']) publish(SERVER, name, address);
   assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1'], ['10.48.1.1']]);
   service.change('server', ['app.shop'], true);
-  service.release(service.listReleasable());
   assert.deepEqual([resolve('app'), resolve('db')], [['10.48.0.1', '10.48.0.2'], ['10.48.1.1']]);
 });
 
@@ -242,13 +226,12 @@ test('the gateway of one machine does not get the LAN around it', () => {
 });
 
 test('an admin grants itself its networks, and only the rule names that it runs', () => {
-  const { service, members, state, publish } = setUp();
+  const { service, rules, publish } = setUp();
   publish(HOME, 'web', '10.32.0.2');
   publish(HOME, 'wiki', '10.32.0.3');
   publish(CABIN, 'db', '10.32.0.4');
-  state.rules.push('web', 'db');
-  service.grantOwnWorkloads();
-  const subjects = members.policies('grant').map(({ text }) => text.split(' ')[0]);
+  rules.value = ['web', 'db'];
+  const subjects = service.listOwnGrants().map(({ text }) => text.split(' ')[0]);
   assert.deepEqual(subjects.sort(), ['network:shop', 'web']);
 });
 

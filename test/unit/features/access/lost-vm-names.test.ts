@@ -3,18 +3,23 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import {
+  forgetRecoveredVmPorts,
+  listLostVmPorts,
   recordLostVmNames,
-  updateLostVmNames,
-} from '../../../../features/access/tables/bridge-port-tracker.ts';
-import { testContext } from '../../../support/context.ts';
+} from '../../../../features/access/names/bridge-ports.ts';
+import { rulesContext } from '../../../support/rules-context.ts';
 import { link } from '../../host/linux/links.ts';
 
 test("an interface that has a lost VM port's index after a reboot is not taken for it", () => {
   let port = link({ index: 7, name: 'vnet0', kind: 'tun', master: 'weave', carrier: true });
-  const context = testContext({ hostDeps: { ip: { links: () => [port] }, netns: {} } });
+  const context = rulesContext({
+    hostDeps: { ip: { links: () => [port] }, netns: {} },
+    workloadStore: {},
+  });
   recordLostVmNames(context);
-  assert.deepEqual(updateLostVmNames(context, null), [port]);
+  assert.deepEqual(listLostVmPorts(context), [port]);
   port = link({ index: 7, name: 'docker0', kind: 'bridge', carrier: true });
-  assert.deepEqual(updateLostVmNames(context, null), []);
+  assert.deepEqual(listLostVmPorts(context), []);
+  forgetRecoveredVmPorts(context);
   assert.deepEqual(context.store.state.lostVmPorts, []);
 });

@@ -4,9 +4,9 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
-import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.ts';
+import { createOfflineFacts } from '../../../../features/access/names/name-facts.ts';
 import { toNameEntry } from '../../../../features/access/names/target-record-trust.ts';
-import { type AllowRule, parseRule } from '../../../../features/access/rules/rule.ts';
+import { parseRule } from '../../../../features/access/rules/rule.ts';
 import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
 import { accessStateSchema } from '../../../../features/access/state.ts';
 import { encodeUtf8 } from '../../../../lib/core/bytes.ts';
@@ -15,15 +15,14 @@ import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import { testEnv } from '../../../support/env.ts';
 import { authorityOf, createAdmin, MemoryState } from '../../../support/policy-authority.ts';
-import { rulesContext } from '../../../support/rules-context.ts';
+import { createRuleNames, fakeEnforcement, rulesContext } from '../../../support/rules-context.ts';
 
 const createStore = () => new MemoryState(accessStateSchema.parse({}));
 
 test('a named port gets no verdict, because access rules know only port numbers', () => {
-  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
   const diagnostics = new RuleDiagnostics(
     rulesContext({
-      enforcement: { names, rules: [parseRule('any', '10.32.0.5:80')] },
+      enforcement: fakeEnforcement([parseRule('any', '10.32.0.5:80')]),
     }),
   );
   const verdictFor = (port: string) => diagnostics.explain('10.32.0.1', '10.32.0.5', port)?.allowed;
@@ -34,9 +33,10 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
   const store = createStore();
   const env = testEnv();
   const start = (admin: NetworkMembership) =>
-    new RuleSource(rulesContext({ store, env }), authorityOf(admin), () => {});
+    new RuleSource(rulesContext({ store, env }), authorityOf(admin));
   start(createAdmin(1)).set([{ text: 'web [fd00::/64]:80/TCP', isActive: true }]);
-  start(createAdmin(1, encodeUtf8('another password of the policy tests'))).check();
+  start(createAdmin(1, encodeUtf8('another password of the policy tests')));
+  env.scheduler.catchUp();
   assert.deepEqual(env.health.list()[0]?.fix?.text.match(/'[^']*'/g), [
     `'weave allow web "[fd00::/64]:80"'`,
   ]);
@@ -44,7 +44,6 @@ test('the advice for an unsigned rule with an IPv6 target quotes whole commands,
 
 /** Explains a query to the protected host 10.32.0.5, on which only TCP has another DNS server. */
 function explainQuery(tracingPeer: number, from: string, to: string, port: string) {
-  const names = new RuleNameTracker(rulesContext({ store: createStore() }));
   const table = new DnsNameTable();
   const host = { name: 'host1', data: '10.32.0.5', origin: 1 as PeerName };
   const containerId = HOST_DNS_PSEUDO_CONTAINER_ID;
@@ -54,7 +53,7 @@ function explainQuery(tracingPeer: number, from: string, to: string, port: strin
   const diagnostics = new RuleDiagnostics(
     rulesContext({
       localPeer: tracingPeer as PeerName,
-      enforcement: { names, rules },
+      enforcement: fakeEnforcement(rules),
       names: { table, domain: 'weave.local.', server: { redirector: { exclusive } } },
     }),
   );
@@ -81,18 +80,16 @@ test("another DNS server is explained as closed to other hosts' clients without 
 /** Explains a connection from `web`, which this host runs, to `db`, whose record it ignores. */
 function isAllowedWithoutGrants(rules: [string, string][], toHost: number) {
   const web = '10.32.0.1';
-  const tracker = new RuleNameTracker(rulesContext({ store: createStore() }));
-  const resolve = (rule: AllowRule) =>
-    rule.from === 'web' ? { ...rule, from: `${web}/32` } : rule;
-  const names = {
-    createEvaluator: (all: readonly AllowRule[]) =>
-      tracker.createEvaluator(all.map(resolve), 'predict'),
-  };
+  const table = new DnsNameTable();
+  table.merge([toNameEntry({ name: 'web', data: web, origin: 1 as PeerName }, 'invalid.')], true);
+  const facts = { ...createOfflineFacts(rulesContext()), table };
+  const parsed = rules.map((rule) => parseRule(...rule));
+  const names = createRuleNames({ rules: () => parsed, facts: () => facts });
   const grants = {
     listUngrantedNames: (address: string) => [address === web ? 'web' : 'db'],
     explain: () => ({ reason: 'no grant', fix: '', blocksTraffic: false }),
   };
-  const enforcement = { names, rules: rules.map((rule) => parseRule(...rule)) };
+  const enforcement = fakeEnforcement(parsed, names);
   const [from, to] = [1, toHost].map((peer) => formatPeerName(peer as PeerName));
   return new RuleDiagnostics(rulesContext({ enforcement, grants })).explain(
     web,

@@ -2,8 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { GrantsContext } from '../../../../features/access/context.ts';
 import { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import type { GrantsContext } from '../../../../features/access/guards/guarded-names.ts';
 import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
 import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.ts';
@@ -22,13 +22,11 @@ function start() {
     env: rig.env,
     scope: rig.context.scope,
     names: null,
-    docker: null,
     enforcement: {},
     sleeve: { setAddressGuard: () => {} },
     store: { state: { guardedAddresses: [] } },
     host: { exposedCidrs: () => [] },
     hostDeps: {},
-    listLans: () => [],
   });
   const service = new GrantService(context, rig.context.authority);
   const { members } = rig;

@@ -122,7 +122,7 @@ function startTarget(t: TestContext, publication: Publication) {
           planners.push(planner);
           return fake<ReconciledPlan<Plan>>({
             state: { kind: 'inherited', hasTables: true },
-            guard: (update) => void context.env.scheduler.follow('the guard', update),
+            guard: (update) => context.env.scheduler.follow('the guard', update),
           });
         },
       },

@@ -9,17 +9,15 @@ import type { ComposeProject } from '../../../../cli/compose/project.ts';
 import { HostNameGuard } from '../../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../../dns/name-table.ts';
 import type { AddressGuardTable } from '../../../../fastdp/address-guard.ts';
-import { PublishedPortRules } from '../../../../features/access/commands/published-port-rules.ts';
 import { RuleCommands } from '../../../../features/access/commands/rule-commands.ts';
-import type { WithDns } from '../../../../features/access/context.ts';
+import { readPublishedPorts, type WithDns } from '../../../../features/access/context.ts';
 import { Enforcement } from '../../../../features/access/enforcement.ts';
 import type { CommandContext } from '../../../../features/access/explain/known-targets.ts';
 import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
-import { AdminGate } from '../../../../features/access/guards/admin-gate.ts';
-import { GrantService } from '../../../../features/access/guards/grant-service.ts';
-import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.ts';
+import type { GrantService } from '../../../../features/access/guards/grant-service.ts';
+import { connectRules } from '../../../../features/access/index.ts';
+import { createNameFacts } from '../../../../features/access/names/name-facts.ts';
 import { formatAllowRule } from '../../../../features/access/rules/rule.ts';
-import { RuleSource } from '../../../../features/access/rules/rule-source.ts';
 import { listPlacedNames } from '../../../../features/docker/placements/index.ts';
 import { PlacementBook } from '../../../../features/docker/placements/placement-book.ts';
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.ts';
@@ -37,8 +35,10 @@ import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import type { NetworkMembership } from '../../../../mesh/members/network-membership.ts';
 import { fake, testContext } from '../../../support/context.ts';
+import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
 import { hostKeyOf } from '../../../support/members.ts';
 import { authorityOf } from '../../../support/policy-authority.ts';
+import { createRuleNames, NO_HOLDERS } from '../../../support/rules-context.ts';
 import { createMember } from '../order/trust-consumers.ts';
 
 const HOSTS = { home: 1, server: 2, cabin: 3 } as Record<'home' | 'server' | 'cabin', PeerName>;
@@ -85,9 +85,8 @@ export class CommandNetwork {
   readonly #approvals: RouteApprovals;
   readonly #placements: PlacementBook;
   readonly #grants: GrantService;
-  readonly #source: RuleSource;
+  readonly #context: WithDns<CommandContext>;
   readonly #ruleCommands: RuleCommands;
-  readonly #portRules: PublishedPortRules;
   readonly #publicationCommands: PublicationCommands;
   readonly #diagnostics: RuleDiagnostics;
   #guard: AddressGuardTable | null = null;
@@ -104,12 +103,18 @@ export class CommandNetwork {
         table: this.#table,
         domain: DOMAIN,
         hosts,
-        server: { restrictForwarding() {}, listening: { addresses: [] } },
+        mainNameOf: () => null,
+        server: {
+          restrictForwarding() {},
+          listening: { addresses: [] },
+          redirector: { setGuard() {}, exclusive: [] },
+        },
       },
       host: {
         exposedCidrs: () => [SUBNET],
         routes: { exposedCidrs: () => [SUBNET], overlayNetworkOf: () => null },
         attachments: async () => [],
+        reconciler: IDLE_RECONCILER,
       },
       hostDeps: {
         ipv6Mapping: new Ipv4ToIpv6Mapping(null),
@@ -117,7 +122,7 @@ export class CommandNetwork {
       },
       mesh: {
         topology: { self: { name: HOSTS.home, nickname: 'home' } },
-        records: { subscribe() {}, publish() {} },
+        records: { subscribe() {}, publish() {}, publishesRecords: () => true },
         endpoints: { own: [], of: () => [] },
         listPeers: () => hosts.map(({ peer }) => ({ nickname: nicknameOf(peer) })),
         admitsLegacyPeers: () => false,
@@ -125,54 +130,45 @@ export class CommandNetwork {
         isRemoved: () => false,
       },
       containers: { list: () => [] },
-      workloads: { registry: { isAttached: () => false }, subscribe() {} },
-      workloadStore: { subscribe() {} },
+      workloads: { registry: { isAttached: () => false } },
     });
     const approvals = new RouteApprovals(base, authority);
-    const listLans = () => approvals.listLans();
-    base.facts.approvedLans.provide(listLans);
+    const { facts } = base;
     this.#approvals = approvals;
     this.publications = new PublicationList({ ...base, authority });
-    const enforcement = new Enforcement(base);
-    this.enforcement = enforcement;
-    this.#source = new RuleSource(base, authority, () => enforcement.applySavedRules());
+    facts.approvedLans.provide(() => approvals.listLans());
+    facts.offeredLans.provide(() => new Map([[HOSTS.cabin, [LAN]]]));
+    facts.publications.provide(() => this.publications.listWithAddresses());
+    facts.nonClients.provide(() => listNonClients(base));
+    facts.placedNames.provide(() => listPlacedNames(this.members));
     const access = fake<WithDns<CommandContext>>({
       ...base,
-      ...{ authority, enforcement, listLans, docker: null, source: this.#source },
+      authority,
       names: base.names ?? {},
       sleeve: {
+        setWorkerGate() {},
         setAddressGuard: (guard) => {
           this.#guard = guard;
         },
       },
-      faults: { update() {}, listUnenforcingHosts: () => [], isKubernetesNode: () => false },
-      lans: {
-        directory: {
-          listOffers: () => new Map([[HOSTS.cabin, [LAN]]]),
-          isGatewayFor: (host, address) => approvals.coversAddress(host, address),
-        },
-      },
-      listPublications: () => this.publications.listWithAddresses(),
-      listNonClients: () => listNonClients(base),
-      listPlacedNames: () => listPlacedNames(this.members),
     });
-    this.#grants = new GrantService(access, authority);
-    const parts = { ...access, grants: this.#grants, gate: new AdminGate(access) };
-    const publishers = createPublisherCheck(access, authority);
-    const { names, mesh } = access;
-    enforcement.names.connect({
-      names,
-      publishers,
-      records: mesh.records,
-      nicknameOf,
-      onChange() {},
+    const enforcement = new Enforcement(base);
+    const nameFacts = createNameFacts(access, authority);
+    // These names are learnt although there are no tables.
+    const names = createRuleNames({
+      rules: () => enforcement.rules.restricting,
+      facts: () => nameFacts,
+      holders: () => ({ ...NO_HOLDERS, host: { label: 'home', addresses: [SUBNET.address] } }),
+      published: (isLocalOnly) => readPublishedPorts(access, isLocalOnly),
     });
-    enforcement.connect(access, parts);
+    this.enforcement = Object.assign(enforcement, { names });
+    const parts = { ...connectRules(access, authority, enforcement), names: access.names };
+    this.#context = parts;
+    this.#grants = parts.grants as GrantService;
     this.#ruleCommands = new RuleCommands(parts);
     this.#diagnostics = new RuleDiagnostics(parts);
-    this.#portRules = new PublishedPortRules(enforcement, this.#ruleCommands, DOMAIN);
     this.#publicationCommands = new PublicationCommands(
-      fake<MemberContext>({ ...base, authority, portRules: this.#portRules }),
+      fake<MemberContext>({ ...base, authority }),
       this.publications,
       fake({
         askServers: async () => [{ isApplied: false, usedPort: null }],
@@ -203,12 +199,9 @@ export class CommandNetwork {
 
   /** Does what the reconciler does after a change, apart from the tables. */
   reconcile(): void {
-    this.#source.check();
-    this.#grants.update();
-    const host = { label: 'home', addresses: [SUBNET.address] };
-    const holders = { host, workloads: [], vms: [], isDetached: () => false };
-    this.enforcement.names.update(this.enforcement.rules, holders);
-    this.#grants.release(this.#grants.listReleasable());
+    this.#context.env.scheduler.catchUp();
+    this.#grants.guard([]);
+    this.enforcement.names.save();
   }
 
   /** Returns what `weave trace` says. The source may also be an address. */
@@ -219,13 +212,12 @@ export class CommandNetwork {
 
   /** Returns what the test of each publication says about its rules, by the server's port. */
   judgePublications(): Record<number, string> {
+    const { publications, publishedPortRules } = this.#context.facts;
     return Object.fromEntries(
-      this.publications
-        .listWithAddresses()
-        .map(({ server, target, address }) => [
-          server.ports.first,
-          address === null ? 'no address' : this.#portRules.judge(address, target.ports),
-        ]),
+      publications.value.map(({ server, text, address }) => [
+        server.ports.first,
+        address === null ? 'no address' : (publishedPortRules.value.get(text)?.access ?? 'open'),
+      ]),
     );
   }
 
@@ -268,7 +260,7 @@ export class CommandNetwork {
     }));
     const report = fake<RouterStatusReport>({
       members: { role: 'admin', hosts },
-      rules: { rules: this.enforcement.allRules.map(formatAllowRule) },
+      rules: { rules: this.enforcement.rules.all.map(formatAllowRule) },
     });
     const call = async (_: unknown, request: unknown) => {
       const { subjects } = request as { subjects: string[] };

@@ -7,8 +7,9 @@ import { DnsNameRegistry } from '../../../../dns/name-registry.ts';
 import { DnsNameReplicator, encodeDnsNameEntries } from '../../../../dns/name-replicator.ts';
 import { RuleCommands } from '../../../../features/access/commands/rule-commands.ts';
 import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
-import { RuleNameTracker } from '../../../../features/access/names/rule-name-tracker.ts';
-import { createPublisherCheck } from '../../../../features/access/names/target-record-trust.ts';
+import { listRemovalWarnings } from '../../../../features/access/explain/shared-facts.ts';
+import { createNameFacts, type NameFacts } from '../../../../features/access/names/name-facts.ts';
+import { NoticeExchange } from '../../../../features/access/names/rule-name-notices.ts';
 import { parseRule } from '../../../../features/access/rules/rule.ts';
 import { RuleFaultExchange } from '../../../../features/access/rules/rule-faults.ts';
 import { accessStateSchema } from '../../../../features/access/state.ts';
@@ -59,7 +60,12 @@ import { testContext } from '../../../support/context.ts';
 import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
 import { fc } from '../../../support/fast-check.ts';
 import { MemoryState } from '../../../support/policy-authority.ts';
-import { rulesContext } from '../../../support/rules-context.ts';
+import {
+  createRuleNames,
+  fakeEnforcement,
+  NO_HOLDERS,
+  rulesContext,
+} from '../../../support/rules-context.ts';
 import { type Consumer, PUBLISHERS, type Published, type Replica, SELF } from './replica.ts';
 
 type RecordType = keyof typeof HOST_RECORD_TYPE;
@@ -239,62 +245,58 @@ const rules: Consumer = {
     names.register(`db.${DOMAIN}`, containerId(1), { type: 'A', data: DB });
     const port = { id: containerId(1), index: 7, addresses: [DB], labels: [], isRunning: true };
     const store = openState(disk, accessStateSchema.parse({}));
-    const tracker = new RuleNameTracker(rulesContext({ store }));
     const authority = authorityOf();
+    const self = replica.mesh.topology.self.name;
+    const notices = new NoticeExchange(replica.records, self);
+    const ruleNames = createRuleNames({
+      store,
+      rules: () => RULES,
+      facts: () => facts,
+      holders: () => ({ ...NO_HOLDERS, workloads: [port] }),
+      notices: () => notices.received.value,
+    });
     const context = rulesContext({
-      ...{ authority, containers, mesh: replica.mesh, env: replica.env },
-      names: { table: names.table, domain: DOMAIN },
-      enforcement: {
-        ...{ names: tracker, rules: RULES, allRules: RULES, enforcer: null, exemption: null },
-        blockedFlows: { list: () => [] },
-      },
-      source: { describeOrigins: () => ({}), check: () => {}, diff: () => [] },
+      ...{ authority, containers, mesh: replica.mesh, env: replica.env, localPeer: self },
+      names: { table: names.table, domain: DOMAIN, mainNameOf: () => null },
+      enforcement: fakeEnforcement(RULES, ruleNames),
+      source: { describeOrigins: () => ({}), diff: () => [] },
     });
-    const publishers = createPublisherCheck(context, context.authority);
-    tracker.connect({
-      ...authority,
-      names,
-      publishers,
-      records: replica.records,
-      onChange: () => {},
-    });
+    const facts: NameFacts = createNameFacts(context, context.authority);
     const diagnostics = new RuleDiagnostics(context);
     const compile = () =>
-      compileAllowTables(tracker.createEvaluator(RULES, 'enforce'), {
-        ...{ bridge: 'weave', dns: null, vms: [], routes: [], isOverlayAddress: () => true },
+      compileAllowTables(ruleNames.enforced, {
+        ...{ bridge: 'weave', dns: null, vms: [], routes: [], overlay: [parseCidr('10.0.0.0/8')] },
         ...{ hasBridgeConntrack: true, hasConntrackLabels: true },
         hostIdentity: { addresses: [], labels: [] },
         ports: [{ ...port, kind: 'workload' }],
         hostAddresses: [],
         lanBridgeIndexes: [],
         otherPorts: [],
-        formerTargets: tracker.listFormerNames().map(({ address }) => address),
+        formerTargets: ruleNames.formerNames.map(({ address }) => address),
       }).map(({ chains, sets }) => ({
         chains,
         sets: Object.entries(sets).map(([name, { elements }]) => [name, new Set(elements)]),
       }));
     const text = 'web host2\nweb host3\nweb host4\n';
     return {
-      check: () =>
-        tracker.update(RULES, {
-          host: { label: 'host1', addresses: [] },
-          ...{ workloads: [port], vms: [], isDetached: () => false },
-        }),
+      check: () => ruleNames.save(),
       observe: () => ({
         tables: compile(),
         report: withoutSourceHistory(diagnostics.report()),
         trace: diagnostics.explain('10.32.4.2', PRINTER, '80'),
-        shownAs: tracker.createEvaluator(RULES, 'predict').displayName('10.32.2.2' as Ip),
-        removals: PUBLISHERS.map((host) => diagnostics.describeRemoval(new Set([host]))),
+        shownAs: ruleNames.predicted.displayName('10.32.2.2' as Ip),
+        removals: PUBLISHERS.map((host) =>
+          listRemovalWarnings(context)
+            .filter(({ ifRemoved }) => ifRemoved.every((hosts) => hosts.includes(host)))
+            .flatMap(({ text, unlessRemoved }) => (unlessRemoved === host ? [] : text)),
+        ),
       }),
       observeLasting: async () => ({
         typos: diagnostics
           .report()
           ?.unmatched.filter(({ endpoint }) => endpoint === 'typo')
           .map(({ cause }) => cause),
-        printer: tracker
-          .createEvaluator(RULES, 'enforce')
-          .targetsOf({ addresses: [PRINTER], labels: [] }),
+        printer: ruleNames.enforced.targetsOf({ addresses: [PRINTER], labels: [] }),
         preview: (await new RuleCommands(context).applyFile({ text, mode: 'check' }))
           .restrictedHosts,
       }),

@@ -133,8 +133,14 @@ export class TrustObserver {
 
   #start(members: NetworkMembership) {
     const deps = { authority: authorityOf(members), store: this.#store, env: testEnv() };
-    const rules = new RuleSource(rulesContext(deps), deps.authority, () => {});
-    return { members, rules, approvals: new RouteApprovals(testContext(deps), deps.authority) };
+    const rules = new RuleSource(rulesContext(deps), deps.authority);
+    const { scheduler } = deps.env;
+    return {
+      members,
+      rules,
+      scheduler,
+      approvals: new RouteApprovals(testContext(deps), deps.authority),
+    };
   }
 
   restart(): void {
@@ -142,9 +148,9 @@ export class TrustObserver {
   }
 
   receive(record: TrustRecord): void {
-    const { members, rules, approvals } = this.#parts;
+    const { members, scheduler, approvals } = this.#parts;
     members.receive([record], 'gossip');
-    rules.check();
+    scheduler.catchUp();
     approvals.update();
   }
 
