@@ -222,7 +222,7 @@ export interface HostInspector {
    * Checks whether IPv4 forwarding is enabled for workloads. Returns null if it is enabled.
    * Otherwise returns the name of the sysctl that is set to 0.
    */
-  disabledForwardingSysctl(): string | null;
+  disabledForwardingSysctl(uplink?: string): string | null;
   hasDefaultRoute(): boolean;
   /** Reports whether /etc/resolv.conf sends this host's DNS queries to systemd-resolved. */
   usesSystemdResolved(): boolean;

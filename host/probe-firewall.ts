@@ -35,6 +35,7 @@ import {
   renderFirewallProbeCleanupScript,
   renderFirewallProbeRules,
 } from './firewall/probe-packet.ts';
+import { forwardingKey } from './forwarding/ipv4-forwarding.ts';
 import type { HostDeps } from './linux/host-deps.ts';
 import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
 import { writeTablesOnce } from './reconciler/table-writer.ts';
@@ -145,6 +146,11 @@ async function probe(
   if (entry.device === null) corruptTcpChecksum(first);
   const request = await traceProbe(entry, first, deps);
   if (request.end === null) return toVerdict(request, false, deps);
+  const isForwarded = entry.device !== null && ipFamily(to) === 4;
+  if (isForwarded && deps.sysctl.read(deps.netns.host, forwardingKey(outer.name)) === '0') {
+    const drop = { isReply: true, chain: null, rule: null, isRouted: false };
+    return { refusal: { ...drop, unforwardedLink: outer.name }, source: null };
+  }
   const reply = buildFirewallProbePacket(
     deriveReplyFlow(request.end, protocol),
     PROBE_PACKET_IP_IDS.stops,

@@ -408,9 +408,11 @@ export function diagnoseFirewallDrops(
     if (refusal === null || OWN_CHAINS.test(refusal.chain ?? '')) return [];
     // A missing route is not the firewall's doing. Doctor's route checks report it.
     if (refusal.hasNoRoute === true && trafficClass.mayBeBlockedOnPurpose) return [];
+    // Doctor does not expect forwarding through an uplink on which it is off.
+    if (refusal.unforwardedLink !== undefined && probe.needsForwarding !== true) return [];
     const refused = refusal.isReply && replyClass !== null ? replyClass : trafficClass;
     const isUnforwarded = refusal.chain === null && probe.needsForwarding === true;
-    const sysctl = isUnforwarded ? host.disabledForwardingSysctl() : null;
+    const sysctl = isUnforwarded ? host.disabledForwardingSysctl(refusal.unforwardedLink) : null;
     const { by, fix, alsoAllows }: DropExplanation =
       sysctl === null
         ? explainDrop(refused, refusal, host)

@@ -67,8 +67,7 @@ export const hostInspector: Omit<HostInspector, 'configErrors'> = {
    * Checks the forwarding sysctls of the bridge and of the uplink, on which replies arrive. The
    * router enables forwarding per interface, and some network managers turn it off that way.
    */
-  disabledForwardingSysctl() {
-    const uplink = findIpv4DefaultRouteDevice(read('/proc/net/route')) ?? BRIDGE;
+  disabledForwardingSysctl(uplink = findIpv4DefaultRouteDevice(read('/proc/net/route')) ?? BRIDGE) {
     const isOff = (sysctl: string): boolean => readIfExists(`/proc/sys/${sysctl}`) === '0';
     const off = [BRIDGE, uplink].map((device) => `net/ipv4/conf/${device}/forwarding`).find(isOff);
     if (off === undefined) return null;

@@ -104,6 +104,8 @@ export interface FirewallDrop {
   readonly isRouted: boolean;
   /** Whether the host has no route to the destination, as while its exit node is unavailable. */
   readonly hasNoRoute?: boolean;
+  /** The interface on which a reply arrived, such as another VPN's, if it does not forward. */
+  readonly unforwardedLink?: string;
 }
 
 export interface PacketVerdict {

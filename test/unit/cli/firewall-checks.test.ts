@@ -239,3 +239,12 @@ test('the router accepts all the probes of a host that has every problem', () =>
   });
   assert.ok(probes.length <= MAX_PROBE_PACKETS, `${probes.length} probes`);
 });
+
+test("weave doctor blames no firewall when another VPN's interface does not forward replies", () => {
+  const index = buildFirewallProbes(FACTS).findIndex(
+    ({ replyTraffic }) => replyTraffic?.match.isToBridge,
+  );
+  const refusal = { isReply: true, chain: null, rule: null, isRouted: false };
+  assert.match(findingFor(index, refusal)?.message ?? '', /blocks replies from other networks/);
+  assert.equal(findingFor(index, { ...refusal, unforwardedLink: 'wg0' }), undefined);
+});
