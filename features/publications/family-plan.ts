@@ -25,7 +25,10 @@ export interface FamilyPlan {
   readonly address: Ip | null;
   /** The overlay's subnets, and the networks that gateways route into it. */
   readonly internalNetworks: readonly Cidr[];
-  /** The subnets of this host's other interfaces. */
+  /**
+   * The subnets of this host's other interfaces, whose machines are no clients even if they have
+   * public addresses. A service may trust an IPv6 LAN, and `weave expose` admits an IPv4 one.
+   */
   readonly attachedNetworks: readonly Cidr[];
   /** The publications that this host serves. */
   readonly served: readonly Served[];

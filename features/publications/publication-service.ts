@@ -215,7 +215,9 @@ export class PublicationService {
       internalNetworks: selectFamily(family, listInternalNetworks(this.#context)),
       attachedNetworks: selectFamily(
         family,
-        links.flatMap((link) => (link === bridge ? [] : link.addresses)),
+        family === 6 || host.exposures().some(({ open }) => open)
+          ? links.flatMap((link) => (link === bridge ? [] : link.addresses))
+          : [],
       ),
       served,
       unservedPorts: outgoing.flatMap(({ text, server }) =>

@@ -72,8 +72,7 @@ function buildMarkChains(plan: FamilyPlan): NftChains {
   if (received.length === 0 || ownAddresses.length === 0) return {};
   const ip = keywordOf(family);
   const toThisHost = `ct original ${ip} daddr { ${ownAddresses.join(', ')} }`;
-  // An IPv6 LAN has public addresses, but a service may trust them as it trusts private ones.
-  const trusted = [...internalNetworks, ...(family === 6 ? plan.attachedNetworks : [])];
+  const trusted = [...internalNetworks, ...plan.attachedNetworks];
   const fromClient = `ct original ${ip} saddr != ${toSet(listNonClientNetworks(family, trusted))}`;
   const isNew = `iifname "${bridge.name}" ct state new`;
   const countDelivered = (kind: CounterKind): string[] =>
