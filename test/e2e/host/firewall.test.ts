@@ -11,8 +11,9 @@
 
 import assert from 'node:assert/strict';
 import { type TestContext, test } from 'node:test';
-import { UNTIL_STOPPED } from '../../../host/reconciler/reconciler.ts';
 import { parseIp } from '../../../lib/core/ip.ts';
+import { silentLogger } from '../../../lib/core/log.ts';
+import { Scope } from '../../../lib/core/scope.ts';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
 import { withNetns } from '../../../lib/sys/netns.ts';
 import { memoryHostStore } from '../../support/fakes/host-store.ts';
@@ -762,7 +763,8 @@ test('unchecked offloads are a warning only with both rules and a workload', asy
   await network.setUp();
   const warns = (): boolean => rig.health.list().some(({ code }) => code === 'offloads-unchecked');
   const table = { family: 'bridge', name: 'weave-rules' } as const;
-  const rules = network.reconciler.add(UNTIL_STOPPED, {
+  const scope = new Scope(silentLogger);
+  const rules = network.reconciler.add(scope, {
     name: 'rules',
     what: 'the rules',
     tables: [table],
@@ -772,6 +774,6 @@ test('unchecked offloads are a warning only with both rules and a workload', asy
   assert.equal(warns(), false);
   await rig.ip('link', 'add', 'vm0', 'master', 'weave', 'type', 'veth');
   assert.equal(warns(), true);
-  await rules.stop();
+  await scope.stop();
   assert.equal(warns(), false);
 });
