@@ -24,25 +24,23 @@ import { DEFAULT_FULL_MESH_LIMIT } from '../lib/core/limits.ts';
 import { RateLimitedLog } from '../lib/core/log.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { ResolvedTarget } from './dial/configured-peers.ts';
-import type { DialError } from './dial/dial-target.ts';
 import type { KnownPeer } from './dial/known-neighbours.ts';
-import { NeighbourSelection } from './dial/neighbour-selection.ts';
 import { CatchUpTracker } from './gossip/catch-up-tracker.ts';
+import { CONTROL_TAG } from './gossip/control-message.ts';
 import { GOSSIP_INTERVAL_MS, Gossip } from './gossip/gossip.ts';
 import type {
   GossipSender,
   PartialGossipChannel,
   TopologyGossipSender,
 } from './gossip/gossip-channel.ts';
-import { GossipPump } from './gossip/gossip-pump.ts';
 import { TrustRecordChannel } from './members/trust-record-channel.ts';
 import type { MeshAction, MeshDeps, MeshOptions } from './mesh-types.ts';
+import { DataLinks } from './neighbours/data-links.ts';
+import { NeighbourSelection } from './neighbours/neighbour-selection.ts';
 import { HostEndpoints } from './pair/host-endpoints.ts';
 import { RelayedPeerManager } from './pair/relayed-peer-manager.ts';
-import type { SessionAdmissionMeshView } from './peer/admission-control.ts';
-import { type CloseReason, createLocalCloseReason } from './peer/close-reasons.ts';
+import { type CloseReason, createLocalCloseReason, type DialError } from './peer/close-reasons.ts';
 import type { NewTcpConnection } from './peer/connection.ts';
-import { CONTROL_TAG } from './peer/control-message.ts';
 import {
   decideIdentityChange,
   type IdentityChallenge,
@@ -52,11 +50,6 @@ import {
   PeerNameConflictResolver,
   type PeerNameOwner,
 } from './peer/peer-name-conflict-resolver.ts';
-import {
-  ADDRESS_PROBE_TARGET,
-  type SessionEvent,
-  SessionLifecycle,
-} from './peer/session-lifecycle.ts';
 import {
   type AdmittedSession,
   isAdmitted,
@@ -71,8 +64,16 @@ import {
 import { RecordStore } from './records/record-store.ts';
 import { selectSavedRecords } from './records/select-saved-records.ts';
 import { encodeSignedRecords, HOST_RECORD_TYPE } from './records/signed-record.ts';
+import type { SessionAdmissionMeshView } from './sessions/admission-control.ts';
+import { ForcedTcpList } from './sessions/forced-tcp.ts';
+import { GossipPump } from './sessions/gossip-pump.ts';
+import { MeshCounters } from './sessions/mesh-counters.ts';
+import {
+  ADDRESS_PROBE_TARGET,
+  type SessionEvent,
+  SessionLifecycle,
+} from './sessions/session-lifecycle.ts';
 import { buildMeshStatus } from './status/build-mesh-status.ts';
-import { MeshCounters } from './status/mesh-counters.ts';
 import type { MeshStatus } from './status/mesh-status-types.ts';
 import { TopologyVersionLimits } from './topology/entry-version-limits.ts';
 import { findPeerAddress, PUNCHED_LINK_ADDRESS } from './topology/link-address.ts';
@@ -85,8 +86,6 @@ import {
 import type { PeerEntry, PeerTable } from './topology/peer-table.ts';
 import type { Routes } from './topology/routes.ts';
 import { Topology, type TopologyEvent } from './topology/topology.ts';
-import { DataLinks } from './transport/data-links.ts';
-import { ForcedTcpList } from './transport/forced-tcp.ts';
 import type { DataCipher } from './transport/overlay-transport.ts';
 import { TCP_FALLBACK_FEATURE_KEY } from './transport/tcp-fallback-queues.ts';
 import {

@@ -7,6 +7,7 @@ import type { Socket } from 'node:net';
 import { systemClock } from '../../lib/core/clock.ts';
 import { DEFAULT_FULL_MESH_LIMIT } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import type { GossipMessage } from '../../mesh/gossip/control-message.ts';
 import { Gossip, type GossipDeps } from '../../mesh/gossip/gossip.ts';
 import {
   NOOP_GOSSIP_SENDER,
@@ -15,7 +16,6 @@ import {
 } from '../../mesh/gossip/gossip-channel.ts';
 import type { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import type { Mesh } from '../../mesh/mesh.ts';
-import type { GossipMessage } from '../../mesh/peer/control-message.ts';
 import { IPV4_RANGE_FEATURE_KEY } from '../../mesh/peer/handshake-features.ts';
 import { FULL_MESH_LIMIT_FEATURE_KEY } from '../../mesh/topology/link-selector.ts';
 import { createBenchmarkMesh } from '../micro/start-peer.ts';

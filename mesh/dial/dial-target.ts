@@ -2,7 +2,7 @@
 
 import { nextBackoffMs } from '../../lib/core/backoff.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import { CLOSE_CODE_CONNECTED_TO_SELF } from '../peer/close-reasons.ts';
+import { CLOSE_CODE_CONNECTED_TO_SELF, type DialError } from '../peer/close-reasons.ts';
 
 /** Backoff before the second attempt, before jitter is applied. */
 export const INITIAL_DIAL_BACKOFF_MS = 2_000;
@@ -41,12 +41,6 @@ export const OUTAGE_CODES = [
   'message-timeout',
   'replaced-by-peer',
 ];
-
-/** Why an attempt or a session failed. */
-export interface DialError {
-  readonly code: string;
-  readonly text: string;
-}
 
 export type DialTargetState = 'waiting' | 'attempting' | 'connected' | 'suspended';
 

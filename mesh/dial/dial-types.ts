@@ -2,10 +2,11 @@
 import type { Endpoint, Ip } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
+import type { DialError } from '../peer/close-reasons.ts';
 import type { PeerPresence } from '../records/peer-presence-tracker.ts';
 import type { LinkSelection } from '../topology/link-selector.ts';
 import type { PeerLink } from '../topology/peer-entry.ts';
-import type { DialError, DialTargetState } from './dial-target.ts';
+import type { DialTargetState } from './dial-target.ts';
 
 type Endpoints = readonly (Endpoint & { readonly isObserved: boolean })[];
 

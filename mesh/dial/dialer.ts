@@ -21,6 +21,7 @@ import type { Random } from '../../lib/core/random.ts';
 import {
   CLOSE_CODE_CONNECTED_TO_SELF,
   CLOSE_CODE_LEGACY_PEER_OVER_IPV6,
+  type DialError,
 } from '../peer/close-reasons.ts';
 import {
   type ChosenAddresses,
@@ -36,7 +37,6 @@ import type { ResolvedTarget } from './configured-peers.ts';
 import { DIAL_RATE, DialGate } from './dial-gate.ts';
 import {
   DIAL_BACKOFF_PER_TARGET_MS,
-  type DialError,
   DialTarget,
   decideRetry,
   MAX_DIAL_BACKOFF_MS,

@@ -6,7 +6,7 @@
 import { MAX_CONTROL_FRAME_BYTES } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import type { GossipMessage } from '../peer/control-message.ts';
+import type { GossipMessage } from './control-message.ts';
 import {
   bucketsFor,
   createDigestSyncRequest,

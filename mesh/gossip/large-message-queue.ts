@@ -3,7 +3,7 @@
  * large network from a legacy peer. The channel splits each message into chunks
  * (`GossipChannel.splitPayload`), and the event loop runs between chunks.
  */
-import type { GossipMessage } from '../peer/control-message.ts';
+import type { GossipMessage } from './control-message.ts';
 import type { PartialGossipChannel } from './gossip-channel.ts';
 
 /**

@@ -10,7 +10,7 @@
  */
 import { copyIfBackedByLargeBuffer } from '../../lib/core/bytes.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { GossipMessage } from '../peer/control-message.ts';
+import type { GossipMessage } from './control-message.ts';
 import type { GossipData } from './gossip-channel.ts';
 
 /** Maximum number of unicasts queued per connection. Further unicasts are dropped. */

@@ -5,7 +5,7 @@
  */
 import { WeaveError } from '../../lib/core/errors.ts';
 import { type Ip, isIpv6, joinHostPort, parseEndpoint } from '../../lib/core/ip.ts';
-import type { DialError } from '../dial/dial-target.ts';
+import type { DialError } from '../peer/close-reasons.ts';
 
 /** Error messages, keyed by Node.js error code. */
 const TEXTS: Readonly<Record<string, string>> = {

@@ -26,8 +26,8 @@ import {
   trySetIntSocketOption,
 } from '../../lib/sys/socket-options.ts';
 import { selectSourceAddress } from '../../lib/sys/udp/udp-socket-pair.ts';
-import type { DialError } from '../dial/dial-target.ts';
 import type { DialAction } from '../dial/dial-types.ts';
+import type { DialError } from '../peer/close-reasons.ts';
 import type { NewTcpConnection } from '../peer/connection.ts';
 import { HappyEyeballs } from './happy-eyeballs.ts';
 import { createListenError, describeDialFailure } from './socket-errors.ts';

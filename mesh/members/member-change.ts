@@ -1,6 +1,5 @@
 /** Decides which hosts and signed entries survive a removal of hosts or a password rotation. */
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { Mesh } from '../mesh.ts';
 import { formatCertificateKey } from './first-seen-times.ts';
 import { formatFullGrantKey, listHolders, listNamedHolders } from './grants.ts';
 import type { MemberSummary, PolicySummary, PreparedRotation } from './membership-types.ts';
@@ -9,7 +8,10 @@ import { formatPolicyKey } from './trust-store.ts';
 
 interface Network {
   readonly members: NetworkMembership;
-  readonly mesh: Pick<Mesh, 'findPeer' | 'hasLeftPermanently'>;
+  readonly mesh: {
+    findPeer(peer: PeerName): object | undefined;
+    hasLeftPermanently(peer: PeerName): boolean;
+  };
 }
 
 /** A set of the IDs that `formatEntryId` returns. */

@@ -106,3 +106,6 @@ export function closeReasonForSocketErrorOrEof(
     byUs: false,
   };
 }
+
+/** Why an attempt to connect, or a session that it had opened, has failed. */
+export type DialError = Pick<CloseReason, 'code' | 'text'>;

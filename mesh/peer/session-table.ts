@@ -4,7 +4,7 @@
  */
 import type { Endpoint, Family } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { DialError } from '../dial/dial-target.ts';
+import type { DialError } from './close-reasons.ts';
 import type { Connection, NewTcpConnection, PeerHandshakeInfo } from './connection.ts';
 
 /**

@@ -8,15 +8,15 @@ import type { Gossip } from '../gossip/gossip.ts';
 import type { MeshOptions } from '../mesh-types.ts';
 import { selectProtocolVersionRange } from '../peer/handshake.ts';
 import type { RefusedConnection } from '../peer/refused-connection-log.ts';
-import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
 import type { AdmittedSession } from '../peer/session-table.ts';
 import type { PeerPresenceTracker } from '../records/peer-presence-tracker.ts';
+import type { ForcedTcpList } from '../sessions/forced-tcp.ts';
+import type { MeshCounters } from '../sessions/mesh-counters.ts';
+import type { SessionLifecycle } from '../sessions/session-lifecycle.ts';
 import { formatLinkAddress, isPunchedLink } from '../topology/link-address.ts';
 import type { PeerEntry, PeerTable } from '../topology/peer-table.ts';
 import type { Topology } from '../topology/topology.ts';
-import type { ForcedTcpList } from '../transport/forced-tcp.ts';
 import type { TransportSelector } from '../transport/transport-selector.ts';
-import type { MeshCounters } from './mesh-counters.ts';
 import type {
   ConnectionStatus,
   MeshStatus,

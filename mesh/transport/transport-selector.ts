@@ -13,7 +13,7 @@ import type { Endpoint } from '../../lib/core/ip.ts';
 import { MAX_DATAGRAM_BYTES } from '../../lib/core/limits.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import { decodeOverlayControl, encodeOverlayControl } from '../peer/control-message.ts';
+import { decodeOverlayControl, encodeOverlayControl } from '../gossip/control-message.ts';
 import type {
   ForwardingTables,
   OverlayTransport,

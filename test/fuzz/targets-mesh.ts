@@ -6,17 +6,17 @@ import { DecodeError, ProtocolError } from '../../lib/core/errors.ts';
 import { GobDecoder, gob, type Schema } from '../../lib/core/gob/index.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import {
+  CONTROL_TAG,
+  decodeGossip,
+  decodeOverlayControl,
+} from '../../mesh/gossip/control-message.ts';
 import { createHandshakeCredentials } from '../../mesh/members/handshake-credentials.ts';
 import {
   encodeNatCandidates,
   type NatCandidate,
   readNatCandidates,
 } from '../../mesh/pair/nat-candidates.ts';
-import {
-  CONTROL_TAG,
-  decodeGossip,
-  decodeOverlayControl,
-} from '../../mesh/peer/control-message.ts';
 import { decodeFeatures, parseFeatures } from '../../mesh/peer/handshake-features.ts';
 import {
   decodePeerNameMessage,

@@ -46,6 +46,7 @@ import {
   loadAndTestAegisBackend,
   loadChaChaBackend,
 } from '../../lib/sys/crypto/load-aead.ts';
+import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/gossip/control-message.ts';
 import { createDigestSyncRequest, respondToDigests } from '../../mesh/gossip/digest-sync.ts';
 import { NOOP_GOSSIP_SENDER, type PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
 import * as lan from '../../mesh/lan/lan-announcement.ts';
@@ -58,7 +59,6 @@ import { NetworkMembership } from '../../mesh/members/network-membership.ts';
 import * as trust from '../../mesh/members/trust-record.ts';
 import { TrustRecordChannel } from '../../mesh/members/trust-record-channel.ts';
 import { PairKeyExchange } from '../../mesh/pair/pair-key-exchange.ts';
-import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../mesh/peer/control-message.ts';
 import * as claims from '../../mesh/peer/peer-name-conflict-resolver.ts';
 import { REKEY_INTERVAL_MS } from '../../mesh/peer/session-rekeyer.ts';
 import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.ts';

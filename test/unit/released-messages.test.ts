@@ -27,19 +27,19 @@ import { RTT_ENCODING } from '../../lib/api/network-overview.ts';
 import { ByteReader } from '../../lib/core/bytes.ts';
 import { parseIp } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
-import type { PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
-import { decodeMembershipMessage } from '../../mesh/members/membership-messages.ts';
-import { decodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.ts';
-import type { Mesh } from '../../mesh/mesh.ts';
-import { HolePunchManager } from '../../mesh/pair/hole-punch-manager.ts';
-import { readNatCandidates } from '../../mesh/pair/nat-candidates.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   decodeOverlayControl,
   GOSSIP_TAGS,
   type GossipMessage,
-} from '../../mesh/peer/control-message.ts';
+} from '../../mesh/gossip/control-message.ts';
+import type { PartialGossipChannel } from '../../mesh/gossip/gossip-channel.ts';
+import { decodeMembershipMessage } from '../../mesh/members/membership-messages.ts';
+import { decodeTrustRecordList, type TrustRecord } from '../../mesh/members/trust-record.ts';
+import type { Mesh } from '../../mesh/mesh.ts';
+import { HolePunchManager } from '../../mesh/pair/hole-punch-manager.ts';
+import { readNatCandidates } from '../../mesh/pair/nat-candidates.ts';
 import { decodePeerNameMessage } from '../../mesh/peer/peer-name-conflict-resolver.ts';
 import { PeerPresenceTracker } from '../../mesh/records/peer-presence-tracker.ts';
 import {

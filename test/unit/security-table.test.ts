@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { REACHABILITY, type ZoneFeature } from '../../host/firewall/zones.ts';
-import { CONTROL_TAG } from '../../mesh/peer/control-message.ts';
+import { CONTROL_TAG } from '../../mesh/gossip/control-message.ts';
 import { HOST_RECORD_TYPE, RECORD_AUTHORITY } from '../../mesh/records/signed-record.ts';
 import { readTableRows } from '../support/markdown-tables.ts';
 

@@ -331,7 +331,7 @@ const DECODERS: readonly Decoder[] = [
 const EXEMPT = {
   'generic codecs': ['lib/core/bytes.ts', 'lib/core/gob/decoder.ts', 'lib/core/gob/wire-types.ts'],
   'channel names are only lookup keys': [
-    'mesh/peer/control-message.ts',
+    'mesh/gossip/control-message.ts',
     'mesh/gossip/digest-sync.ts',
   ],
   'the text is only matched against a pattern': ['features/publications/publication-channel.ts'],

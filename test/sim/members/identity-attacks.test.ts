@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { SIGNATURE_BYTES } from '../../../lib/core/crypto/host-key.ts';
 import { formatProblem } from '../../../lib/core/problem.ts';
-import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../../mesh/peer/control-message.ts';
+import { CONTROL_TAG, decodeGossip, encodeGossip } from '../../../mesh/gossip/control-message.ts';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,

@@ -11,6 +11,7 @@ import { test } from 'node:test';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { type HostKey, SIGNATURE_BYTES, SigningKey } from '../../../lib/core/crypto/host-key.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/gossip/control-message.ts';
 import type {
   MembershipHello,
   MembershipMessage,
@@ -22,7 +23,6 @@ import {
   type TrustEntry,
   type TrustRecord,
 } from '../../../mesh/members/trust-record.ts';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/peer/control-message.ts';
 import {
   encodePeerNameInUseMessage,
   encodePeerNameMessage,

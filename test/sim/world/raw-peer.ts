@@ -4,6 +4,7 @@
  */
 import type { HostKey } from '../../../lib/core/crypto/host-key.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
+import { CONTROL_TAG } from '../../../mesh/gossip/control-message.ts';
 import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.ts';
 import {
   decodeMembershipMessage,
@@ -11,7 +12,6 @@ import {
   type MembershipMessage,
 } from '../../../mesh/members/membership-messages.ts';
 import type { TrustRecord } from '../../../mesh/members/trust-record.ts';
-import { CONTROL_TAG } from '../../../mesh/peer/control-message.ts';
 import { ConnectionRig, type ConnectionRigOptions } from './connection-rig.ts';
 import type { SimHost, SimWorld } from './sim-world.ts';
 

@@ -13,6 +13,7 @@ import { HOST_KEY_SEED_BYTES, HostKey, SigningKey } from '../../../lib/core/cryp
 import { CA_SEED_BYTES } from '../../../lib/core/crypto/network-password.ts';
 import { type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../lib/sys/random.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/gossip/control-message.ts';
 import { createHandshakeCredentials } from '../../../mesh/members/handshake-credentials.ts';
 import {
   decodeMembershipMessage,
@@ -30,7 +31,6 @@ import {
   type TrustRecord,
 } from '../../../mesh/members/trust-record.ts';
 import { Connection, type ConnectionOptions } from '../../../mesh/peer/connection.ts';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/peer/control-message.ts';
 import { NamespaceSockets } from '../traffic/station.ts';
 import { waitFor } from '../wait.ts';
 import type { Host } from './host.ts';

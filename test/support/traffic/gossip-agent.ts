@@ -7,8 +7,8 @@ import { connect } from 'node:net';
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../lib/sys/random.ts';
+import { CONTROL_TAG, encodeGossip } from '../../../mesh/gossip/control-message.ts';
 import { Connection } from '../../../mesh/peer/connection.ts';
-import { CONTROL_TAG, encodeGossip } from '../../../mesh/peer/control-message.ts';
 import { membersOf } from '../members.ts';
 
 const NAME = 0x66 as PeerName;

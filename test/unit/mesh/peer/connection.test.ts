@@ -8,8 +8,8 @@ import { concatBytes, encodeUtf8, equalBytes } from '../../../../lib/core/bytes.
 import { MAX_CONTROL_FRAME_BYTES } from '../../../../lib/core/limits.ts';
 import { parsePeerName } from '../../../../lib/core/peer-name.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
+import { CONTROL_TAG } from '../../../../mesh/gossip/control-message.ts';
 import { createLocalCloseReason } from '../../../../mesh/peer/close-reasons.ts';
-import { CONTROL_TAG } from '../../../../mesh/peer/control-message.ts';
 import {
   ConnectionRig,
   type ConnectionRigOptions,

@@ -8,7 +8,7 @@ import { concatBytes, encodeUtf8 } from '../../../../lib/core/bytes.ts';
 import { formatNetworkPassword } from '../../../../lib/core/crypto/network-password.ts';
 import type { Random } from '../../../../lib/core/random.ts';
 import { systemRandom } from '../../../../lib/sys/random.ts';
-import { CONTROL_TAG } from '../../../../mesh/peer/control-message.ts';
+import { CONTROL_TAG } from '../../../../mesh/gossip/control-message.ts';
 import { ConnectionRig, type ConnectionRigOptions } from '../../../sim/world/connection-rig.ts';
 import { searchSize } from '../../../support/thoroughness.ts';
 

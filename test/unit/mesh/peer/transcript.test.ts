@@ -12,7 +12,7 @@ import {
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-} from '../../../../mesh/peer/control-message.ts';
+} from '../../../../mesh/gossip/control-message.ts';
 import { FrameCodec } from '../../../../mesh/peer/frame-codec.ts';
 import { decodeFeatures } from '../../../../mesh/peer/handshake-features.ts';
 import { InputBuffer } from '../../../../mesh/peer/input-buffer.ts';

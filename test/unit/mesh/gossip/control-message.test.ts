@@ -10,7 +10,7 @@ import {
   decodeOverlayControl,
   encodeGossip,
   encodeOverlayControl,
-} from '../../../../mesh/peer/control-message.ts';
+} from '../../../../mesh/gossip/control-message.ts';
 import { fc } from '../../../support/fast-check.ts';
 import { loadVectors } from '../../../support/vectors.ts';
 

@@ -12,35 +12,39 @@ import { equalBytes } from '../../lib/core/bytes.ts';
 import { DecodeError } from '../../lib/core/errors.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { truncateForErrorMessage } from '../../lib/core/untrusted-text.ts';
+import { CONTROL_TAG } from '../gossip/control-message.ts';
 import { MembershipExchange, type MembershipRejection } from '../members/membership-exchange.ts';
 import type { NetworkMembership } from '../members/network-membership.ts';
 import type { MeshOptions } from '../mesh-types.ts';
-import type { MeshCounters } from '../status/mesh-counters.ts';
-import { type CloseReason, closeReasonFromError, createLocalCloseReason } from './close-reasons.ts';
-import type { PeerHandshakeInfo } from './connection.ts';
-import { CONTROL_TAG } from './control-message.ts';
+import {
+  type CloseReason,
+  closeReasonFromError,
+  createLocalCloseReason,
+} from '../peer/close-reasons.ts';
+import type { PeerHandshakeInfo } from '../peer/connection.ts';
 import {
   type AdmissionMeshState,
   closeReasonForDuplicateConnection,
   closeReasonForDuplicatePeerName,
   decideAdmission,
   type PeerAdmittedDecision,
-} from './decide-admission.ts';
-import { hasInitiatorLostConnection } from './detect-stale-connection.ts';
-import { precomputeCpaceGenerator } from './key-exchange-v3.ts';
-import { closeReasonForRejection } from './membership-close-reasons.ts';
+} from '../peer/decide-admission.ts';
+import { hasInitiatorLostConnection } from '../peer/detect-stale-connection.ts';
+import { precomputeCpaceGenerator } from '../peer/key-exchange-v3.ts';
+import { closeReasonForRejection } from '../peer/membership-close-reasons.ts';
 import {
   decodePeerNameMessage,
   encodePeerNameInUseMessage,
   type PeerNameConflictResolver,
-} from './peer-name-conflict-resolver.ts';
+} from '../peer/peer-name-conflict-resolver.ts';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   type SessionTable,
-} from './session-table.ts';
-import { isDataUnencrypted } from './trusted-subnets.ts';
+} from '../peer/session-table.ts';
+import { isDataUnencrypted } from '../peer/trusted-subnets.ts';
+import type { MeshCounters } from './mesh-counters.ts';
 
 /** The mesh state, other than sessions, that admission decisions depend on. */
 export interface SessionAdmissionMeshView {

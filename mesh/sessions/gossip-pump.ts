@@ -3,21 +3,21 @@ import { DecodeError, errorText, ProtocolError } from '../../lib/core/errors.ts'
 import type { RateLimitedLog } from '../../lib/core/log.ts';
 import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
 import { toSafeWord } from '../../lib/core/untrusted-text.ts';
-import { closeReasonFromError } from '../peer/close-reasons.ts';
 import {
   CONTROL_TAG,
   decodeGossip,
   encodeGossip,
   GOSSIP_TAGS,
   type GossipMessage,
-} from '../peer/control-message.ts';
-import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
+} from '../gossip/control-message.ts';
+import { DIGEST_CHANNEL_NAME } from '../gossip/digest-sync.ts';
+import type { Gossip } from '../gossip/gossip.ts';
+import type { GossipSender, PartialGossipChannel } from '../gossip/gossip-channel.ts';
+import { closeReasonFromError } from '../peer/close-reasons.ts';
 import type { Session } from '../peer/session-table.ts';
-import type { MeshCounters } from '../status/mesh-counters.ts';
 import { TOPOLOGY_CHANNEL } from '../topology/topology-channel.ts';
-import { DIGEST_CHANNEL_NAME } from './digest-sync.ts';
-import type { Gossip } from './gossip.ts';
-import type { GossipSender, PartialGossipChannel } from './gossip-channel.ts';
+import type { MeshCounters } from './mesh-counters.ts';
+import type { SessionLifecycle } from './session-lifecycle.ts';
 
 /**
  * The gossip channels on which an invalid message closes the session. Routers validate every

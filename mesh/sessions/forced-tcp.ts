@@ -9,7 +9,7 @@ import type { MeshOptions } from '../mesh-types.ts';
 import type { AdmittedSession, SessionTable } from '../peer/session-table.ts';
 import { FORCE_TCP_INEFFECTIVE } from '../problems.ts';
 import type { PeerTable } from '../topology/peer-table.ts';
-import { TCP_FALLBACK_FEATURE_KEY } from './tcp-fallback-queues.ts';
+import { TCP_FALLBACK_FEATURE_KEY } from '../transport/tcp-fallback-queues.ts';
 
 /** The entry that matches every peer. */
 const ALL = 'all';

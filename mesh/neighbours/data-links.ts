@@ -9,26 +9,26 @@
  */
 import { type Endpoint, ipFamily, parseEndpoint, parseEndpointIp } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import { CONTROL_TAG } from '../gossip/control-message.ts';
 import type { MeshOptions } from '../mesh-types.ts';
 import { type HostEndpoints, isPublicIpv4 } from '../pair/host-endpoints.ts';
 import { createLocalCloseReason } from '../peer/close-reasons.ts';
-import { CONTROL_TAG } from '../peer/control-message.ts';
-import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
 import { type AdmittedSession, isAdmitted, type Session } from '../peer/session-table.ts';
+import { canCarryDatagrams, type ForcedTcpList } from '../sessions/forced-tcp.ts';
+import type { SessionLifecycle } from '../sessions/session-lifecycle.ts';
 import type { LinkAvoidance } from '../topology/link-avoidance.ts';
-import { canCarryDatagrams, type ForcedTcpList } from './forced-tcp.ts';
 import {
   type DataCipher,
   DEFAULT_TRANSPORT_NAME,
   LAST_RESORT_COST_MS,
   type LinkCost,
-} from './overlay-transport.ts';
-import { TcpFallbackQueues } from './tcp-fallback-queues.ts';
+} from '../transport/overlay-transport.ts';
+import { TcpFallbackQueues } from '../transport/tcp-fallback-queues.ts';
 import type {
   TransportPeerEvent,
   TransportSelector,
   TransportSelectorAction,
-} from './transport-selector.ts';
+} from '../transport/transport-selector.ts';
 
 /** Number of neighbours that are asked for this host's NAT mapping. Two reveal a symmetric NAT. */
 const MAX_OBSERVERS = 2;

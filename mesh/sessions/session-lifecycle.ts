@@ -24,31 +24,30 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import type { Random } from '../../lib/core/random.ts';
 import { computeRateLimitKey } from '../../lib/core/rate-limits.ts';
-import type { DialError } from '../dial/dial-target.ts';
+import { CONTROL_TAG } from '../gossip/control-message.ts';
 import type { MeshAction, MeshOptions } from '../mesh-types.ts';
-import type { MeshCounters } from '../status/mesh-counters.ts';
-import { type DataCipher, DEFAULT_TRANSPORT_NAME } from '../transport/overlay-transport.ts';
-import { AcceptRateLimiter } from './accept-rate-limiter.ts';
-import {
-  AdmissionControl,
-  type AdmissionEvent,
-  type SessionAdmissionMeshView,
-} from './admission-control.ts';
-import { type CloseReason, createLocalCloseReason } from './close-reasons.ts';
-import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from './connection.ts';
-import { CONTROL_TAG } from './control-message.ts';
-import { describePeer, type PeerAdmittedDecision } from './decide-admission.ts';
-import { buildOpenConnectionsHandshakeField } from './detect-stale-connection.ts';
-import type { PeerNameConflictResolver } from './peer-name-conflict-resolver.ts';
-import { type RefusedConnection, RefusedConnectionLog } from './refused-connection-log.ts';
-import type { RekeyAction } from './session-rekeyer.ts';
+import { AcceptRateLimiter } from '../peer/accept-rate-limiter.ts';
+import { type CloseReason, createLocalCloseReason, type DialError } from '../peer/close-reasons.ts';
+import { Connection, type NewTcpConnection, type PeerHandshakeInfo } from '../peer/connection.ts';
+import { describePeer, type PeerAdmittedDecision } from '../peer/decide-admission.ts';
+import { buildOpenConnectionsHandshakeField } from '../peer/detect-stale-connection.ts';
+import type { PeerNameConflictResolver } from '../peer/peer-name-conflict-resolver.ts';
+import { type RefusedConnection, RefusedConnectionLog } from '../peer/refused-connection-log.ts';
+import type { RekeyAction } from '../peer/session-rekeyer.ts';
 import {
   type AdmittedSession,
   isAdmitted,
   type Session,
   type SessionTable,
-} from './session-table.ts';
-import { isTrustedAddress } from './trusted-subnets.ts';
+} from '../peer/session-table.ts';
+import { isTrustedAddress } from '../peer/trusted-subnets.ts';
+import { type DataCipher, DEFAULT_TRANSPORT_NAME } from '../transport/overlay-transport.ts';
+import {
+  AdmissionControl,
+  type AdmissionEvent,
+  type SessionAdmissionMeshView,
+} from './admission-control.ts';
+import type { MeshCounters } from './mesh-counters.ts';
 
 /** Maximum number of peers whose last close reason is remembered. */
 const MAX_REMEMBERED_ENDS = 256;

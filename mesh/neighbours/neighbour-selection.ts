@@ -1,20 +1,20 @@
 /**
- * Manages this router's neighbours: which peers to dial (dialer.ts), which connections to
+ * Manages this router's neighbours: which peers to dial (dial/dialer.ts), which connections to
  * close as unnecessary (topology/link-selector.ts), and which peers to remember across restarts.
  */
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Random } from '../../lib/core/random.ts';
+import type { ResolvedTarget } from '../dial/configured-peers.ts';
+import { Dialer } from '../dial/dialer.ts';
+import { CONTROL_TAG } from '../gossip/control-message.ts';
 import type { MeshAction, MeshOptions } from '../mesh-types.ts';
 import type { HostEndpoints } from '../pair/host-endpoints.ts';
 import { type CloseReason, UNUSED } from '../peer/close-reasons.ts';
-import { CONTROL_TAG } from '../peer/control-message.ts';
-import type { SessionLifecycle } from '../peer/session-lifecycle.ts';
 import { type AdmittedSession, isAdmitted, type Session } from '../peer/session-table.ts';
 import type { PeerDepartureKind, PeerPresenceTracker } from '../records/peer-presence-tracker.ts';
+import type { SessionLifecycle } from '../sessions/session-lifecycle.ts';
 import type { LinkSelector } from '../topology/link-selector.ts';
 import type { PeerTable } from '../topology/peer-table.ts';
-import type { ResolvedTarget } from './configured-peers.ts';
-import { Dialer } from './dialer.ts';
 
 /** The values of the first byte of a forget message (spec/protocol.md 4.7). */
 const REMEMBER = 0;
