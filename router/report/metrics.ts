@@ -120,7 +120,7 @@ export function startEventLoopDelayGauge(): Gauge {
   const seconds = (microseconds: number): number => (delays.count === 0 ? 0 : microseconds / 1e6);
   return new Gauge({
     name: 'weave_event_loop_delay_seconds',
-    help: 'Event loop delay of the control thread since the last scrape. It is sampled about once a second, so shorter stalls may be missed.',
+    help: 'Event loop delay of the control thread since the last scrape. It is sampled at least once a second, so shorter stalls may be missed.',
     labelNames: ['statistic'],
     registers: [],
     collect() {

@@ -63,6 +63,8 @@ export class DnsRedirector {
       interfaceName === this.#context.config.bridge && addresses.includes(address) ? address : [],
     );
   });
+  /** The firewall drops a redirect that the kernel rejects, and tries it again later. */
+  readonly #isInForce = derive(() => this.#context.host.redirectsDns);
   #follower: Follower | null = null;
   readonly #flows = new DnsFlowSweeper(
     (address) => !!this.#context.ipam?.client.findOwner(address),
@@ -126,15 +128,14 @@ export class DnsRedirector {
   #poll(): void {
     const hasChanged = this.#findOtherServers();
     if (this.#follower?.isSettled) this.#forgetFlows();
-    // The guard reads the kernel's tables, so its answers can change without an event. The
-    // firewall drops a redirect that the kernel rejects, and tries it again later.
-    const isSteady = this.#taken.length === 0 && this.#routing && this.#context.host.redirectsDns;
-    if (hasChanged || !isSteady) announce(this);
+    // The guard reads the kernel's tables, so its answers can change without an event.
+    if (hasChanged || this.#taken.length > 0) announce(this);
   }
 
   async #update(): Promise<void> {
     const { host } = this.#context;
     dependOn(this);
+    void this.#isInForce.value;
     this.#findOtherServers();
     const redirect = this.#redirect;
     const onOverlay = this.#overlayAddresses.value;
@@ -147,7 +148,7 @@ export class DnsRedirector {
     if (this.#isStopped) return;
     host.facts.dnsRedirect.value = { ...redirect, yielded };
     await host.settleFirewall();
-    const isInForce = host.redirectsDns;
+    const isInForce = this.#isInForce.value;
     const isRedirected = isInForce && redirect.port !== redirect.clientPort;
     const before = this.#routing;
     this.#routing = isRedirected ? this.#describeRouting(redirect, onOverlay, yielded) : null;

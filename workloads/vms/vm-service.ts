@@ -287,8 +287,7 @@ export class VmService {
     const { host, names } = this.#context;
     const { clock } = this.#context.env;
     const present = [...this.#ports().keys()].join(' ');
-    // If a VM's bridge port was added or removed, update the firewall immediately. The rate limits
-    // only apply to ports that are listed in the nftables rules.
+    // Skip the pause between the bridge's repairs, because they attach a new port's offload guard.
     if (present !== this.externalPortNames) await host.reconcile();
     this.externalPortNames = present;
     // Read the ports again, because DHCP may have registered a VM on a new port in the meantime.
