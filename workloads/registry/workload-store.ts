@@ -148,7 +148,6 @@ export class WorkloadStore {
    */
   readonly #providers = new Map<PropertyKey, () => unknown>();
   readonly #sections: readonly WorkloadStoreSectionSpec[];
-  readonly #listeners: (() => void)[] = [];
 
   /**
    * Loads the file.
@@ -228,12 +227,6 @@ export class WorkloadStore {
   markDirty(): void {
     this.#save.markChanged();
     announce(this);
-    for (const listener of this.#listeners) listener();
-  }
-
-  /** Calls `listener` whenever a local workload, VM, name or lease has changed. */
-  subscribe(listener: () => void): void {
-    this.#listeners.push(listener);
   }
 
   /** Writes pending changes now. */
