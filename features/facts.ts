@@ -136,6 +136,13 @@ export class FeatureFacts {
   readonly publishedPortRules = new ProvidedFact<ReadonlyMap<string, PublishedPortRules>>(
     new Map(),
   );
+  /**
+   * The published containers whose frames other hosts drop for lack of a grant, by the
+   * publication's text.
+   */
+  readonly cutOffTargets = new ProvidedFact<
+    ReadonlyMap<string, { readonly reason: string; readonly fix: string }>
+  >(new Map());
   /** The `lanProbeTargets` to which the rules are known to block this host's pings. */
   readonly blockedPings = new ProvidedFact<readonly Ip[]>([]);
   /** What becomes of the names in rules if hosts are removed. Several can have the same text. */

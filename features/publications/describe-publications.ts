@@ -101,6 +101,7 @@ function explain(
   const { first, protocol } = targetPorts;
   const ports = formatPorts(publication.server.ports);
   const everywhere = family === 4 ? 'all addresses' : 'all addresses, including [::]';
+  const missingGrant = context.facts.cutOffTargets.value.get(publication.text);
   const say = (cause: string, fix: string) => ({ cause, fix });
   switch (finding) {
     case 'absent':
@@ -192,6 +193,7 @@ function explain(
         sh`run 'ip ${`-${family}`} rule' on ${target}, and give the rules ahead of those with "proto 87" a priority of at least 20`,
       );
     case 'target-firewall':
+      if (missingGrant !== undefined) return say(missingGrant.reason, missingGrant.fix);
       return workload === undefined
         ? say(
             `the firewall of ${target} does not accept it`,

@@ -70,6 +70,7 @@ export class PublicationTester {
       this.#service.isApplied(each.text),
       this.#context.mesh.canReach(each.server.host),
       this.#judgeAccess(each),
+      this.#lacksGrant(each),
       // The sockets of a range come and go with its service's sessions.
       isRange(each.target.ports) ? null : this.#service.listListeners(each),
       FAMILIES.map((family) => counter?.(family, each.target.ports, 'overflow') ?? 0),
@@ -118,6 +119,10 @@ export class PublicationTester {
     return this.#context.facts.publishedPortRules.value.get(text)?.access ?? 'open';
   }
 
+  #lacksGrant({ text }: Publication): boolean {
+    return this.#context.facts.cutOffTargets.value.has(text);
+  }
+
   #judgeInside(test: Omit<Case, 'finding'>, before: CounterReader, after: CounterReader): Finding {
     const { publication, family, server, history } = test;
     const { target, text } = publication;
@@ -149,9 +154,9 @@ export class PublicationTester {
       access: this.#judgeAccess(publication),
       listener: classifyListeners(this.#service.listListeners(publication), address),
       probe: counts?.probe ?? null,
-      // A silent UDP probe cannot show that a container is disconnected.
+      // A silent UDP probe cannot show that a container is disconnected, or its frames are dropped.
       delivered: target.workload
-        ? this.#service.workloads.lacksCarrier(publication)
+        ? this.#lacksGrant(publication) || this.#service.workloads.lacksCarrier(publication)
           ? { program: false, container: false }
           : null
         : { program: hasGrown('program'), container: hasGrown('container') },

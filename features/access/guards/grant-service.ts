@@ -73,7 +73,7 @@ export class GrantService {
   readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
 
   constructor(context: GrantsContext, authority: PolicyAuthority) {
-    const { names, sleeve, env, localPeer } = context;
+    const { names, sleeve, env, facts, localPeer } = context;
     this.#context = context;
     this.#authority = authority;
     const guarded = names && new GuardedNames(context, authority.members, names);
@@ -90,6 +90,13 @@ export class GrantService {
       this.#refusals.set(host, { address, count, atMs });
     };
     env.health.watch(() => this.#listProblems());
+    facts.cutOffTargets.provide(() => {
+      const entries = facts.publications.value.flatMap(({ text, target, address }) => {
+        const missing = target.workload && address ? this.explain(address) : null;
+        return missing?.blocksTraffic ? [[text, missing] as const] : [];
+      });
+      return new Map(entries);
+    });
   }
 
   /** The addresses that the current records tie to a grant, and that new tables may thus trust. */

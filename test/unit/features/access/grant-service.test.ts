@@ -66,6 +66,7 @@ function setUp(lans: ApprovedLan[] = [], localPeer = HOME) {
   update();
   let version = 0;
   return {
+    facts: context.facts,
     service,
     members,
     rules,
@@ -167,6 +168,18 @@ test('withdrawing a name takes its address away, and a typo is refused', () => {
   service.change('server', ['db'], false);
   assert.deepEqual(usersOf('10.32.0.3'), []);
   assert.match(service.explain('10.32.0.3')?.fix ?? '', /'weave grant server db'/);
+});
+
+test('a published container is cut off while the grant for its second name is withdrawn', () => {
+  const { facts, publish, addRule, service } = setUp([], SERVER);
+  const ports = { protocol: 'udp', first: 81, last: 81 } as const;
+  const ends = { server: { host: OTHER, ports }, target: { host: SERVER, ports, workload: 'web' } };
+  facts.publications.provide(() => [{ text: 'text', ...ends, address: parseIp('10.32.0.3') }]);
+  for (const name of ['web', 'db']) publish(SERVER, name, '10.32.0.3');
+  addRule('db');
+  assert.equal(facts.cutOffTargets.value.size, 0);
+  service.change('server', ['db'], false);
+  assert.equal(facts.cutOffTargets.value.get('text')?.reason, 'server has no grant for db');
 });
 
 test('a worker knows that a lost grant cuts its workload off, and one that it never had does not', () => {

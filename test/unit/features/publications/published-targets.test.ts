@@ -8,7 +8,10 @@ import {
   type PublishedPortTable,
 } from '../../../../fastdp/published-port-guard.ts';
 import { listNonClients, type MemberContext } from '../../../../features/publications/context.ts';
-import { toReport } from '../../../../features/publications/describe-publications.ts';
+import {
+  describeVerdict,
+  toReport,
+} from '../../../../features/publications/describe-publications.ts';
 import type { Publication } from '../../../../features/publications/publication.ts';
 import type { PublicationList } from '../../../../features/publications/publication-list.ts';
 import { PublicationService } from '../../../../features/publications/publication-service.ts';
@@ -21,6 +24,7 @@ import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { formatProblem } from '../../../../lib/core/problem.ts';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
 import { type Fake, fake, testContext } from '../../../support/context.ts';
 import { EtherType, ethernet, ipv4, Protocol, udp } from '../../../support/traffic/frames.ts';
@@ -29,6 +33,10 @@ const [SERVER, HOME] = [1, 2] as [PeerName, PeerName];
 const DOMAIN = 'weave.local.';
 const OVERLAY = parseCidr('10.32.0.1/12');
 const ports = { protocol: 'udp', first: 81, last: 81 } as const;
+
+const CUT_OFF = new Map([
+  ['text', { reason: 'home has no grant for db', fix: "run 'weave grant home db'" }],
+]);
 
 const publish = (workload?: string): Publication => ({
   text: 'text',
@@ -67,8 +75,8 @@ test('the report has the one address that the target chooses, even for a name wi
   assert.equal(workloadAddress, '10.32.0.5');
 });
 
-test('a UDP publication fails while its container has no carrier', async () => {
-  const findingOf = async (lacksCarrier: boolean) => {
+test('a UDP publication fails while its container has no carrier, or lacks a grant', async () => {
+  const findingOf = async (lacksCarrier: boolean, lacksGrant = false) => {
     const service = fake<PublicationService>({
       hostListeners: { rescan() {} },
       addresses: { find: () => OVERLAY.address },
@@ -80,6 +88,7 @@ test('a UDP publication fails while its container has no carrier', async () => {
     });
     const state = { isApplied: true, isFull: false, usedPort: null, probe: 'silent' } as const;
     const context = createContext({ hostDeps: { monitor: { interfaces: () => ({ links: [] }) } } });
+    if (lacksGrant) context.facts.cutOffTargets.provide(() => CUT_OFF);
     const tester = new PublicationTester(context, service, {
       askServers: async (all) => all.map(() => ({ ...state, arrived: 0, forwarded: 0 })),
     });
@@ -87,6 +96,14 @@ test('a UDP publication fails while its container has no carrier', async () => {
   };
   assert.equal(await findingOf(false), 'no-outside-path');
   assert.equal(await findingOf(true), 'target-firewall');
+  assert.equal(await findingOf(false, true), 'target-firewall');
+});
+
+test('the verdict on a container that lacks a grant names the grant', () => {
+  const context = createContext({ authority: { members: { hostNames: { nameOf: () => null } } } });
+  context.facts.cutOffTargets.provide(() => CUT_OFF);
+  const problem = describeVerdict(publish('web'), verdictOf('target-firewall'), context);
+  assert.match(formatProblem(problem), /but home has no grant for db.*weave grant home db/s);
 });
 
 /** Starts the service on the target. Nothing applies its plans. */
