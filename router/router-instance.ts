@@ -19,7 +19,7 @@ import {
 } from '../features/kubernetes/network-policy/index.ts';
 import { startMembership, startRejoining } from '../features/membership/index.ts';
 import { startMulticast } from '../features/multicast/index.ts';
-import { loadPublications, startPublications } from '../features/publications/index.ts';
+import { startPublications } from '../features/publications/index.ts';
 import type { HostContext, MeshContext } from '../host/context.ts';
 import { guardWhileStopped, removeStaleTables, startHostRepairs } from '../host/index.ts';
 import type { ResetReply } from '../lib/api/router-client.ts';
@@ -116,9 +116,8 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   const survey = new SurveyService(context);
   const docker = await startDocker(context, context.linger);
   const { sleeve } = dataPlane;
-  const published = loadPublications(context);
+  const publications = startPublications({ ...context, sleeve });
   startAccess({ ...context, sleeve }, enforcement);
-  const publications = startPublications({ ...context, sleeve }, published);
   context.register({ routes: createGatewayRoutes(gateway) });
   startMembership(context);
 

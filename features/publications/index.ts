@@ -1,7 +1,5 @@
 /** The entry point of `weave publish`, which leads a server's public ports to another host. */
 
-import type { FeatureContext } from '../../workloads/context.ts';
-import type { FactsContext } from '../facts.ts';
 import { isReportedHere, listNonClients, type PublicationsContext } from './context.ts';
 import { describeVerdict, toReport } from './describe-publications.ts';
 import { createPublicationRoutes } from './http-routes.ts';
@@ -13,35 +11,25 @@ import { PublicationList } from './publication-list.ts';
 import { PublicationService } from './publication-service.ts';
 import { PublicationTester } from './publication-tester.ts';
 import { ServerInspector } from './server-inspector.ts';
-import type { PublicationsState } from './state.ts';
 import { CHECK_INTERVAL_MS, TestScheduler } from './test-scheduler.ts';
 import { isFailure, mainFindingOf, type Verdict, verdictOf } from './verdict.ts';
 import { VerdictBoard } from './verdict-board.ts';
-
-/** Returns null if the network has no password, or on Kubernetes, where nothing is published. */
-export function loadPublications(
-  context: FeatureContext<unknown, PublicationsState> & FactsContext,
-): PublicationList | null {
-  const { authority, config, facts } = context;
-  if (authority === null || config.kubernetes !== null) return null;
-  const list = new PublicationList({ ...context, authority });
-  facts.publications.provide(() => list.listWithAddresses());
-  facts.nonClients.provide(() => listNonClients(context));
-  return list;
-}
 
 /**
  * Call this before the mesh starts, so that no frame passes unchecked. Stopping the returned scope
  * leaves the routes and rules in the kernel.
  */
-export function startPublications(parent: PublicationsContext, list: PublicationList | null) {
-  const { authority, env, mesh, localPeer } = parent;
+export function startPublications(parent: PublicationsContext) {
+  const { authority, config, env, facts, mesh, localPeer } = parent;
   const scope = parent.scope.createChild('publications');
-  if (authority === null || list === null) {
+  if (authority === null || config.kubernetes !== null) {
     parent.register({ routes: createPublicationRoutes(null) });
     return scope;
   }
   const context = { ...parent, authority, scope };
+  const list = new PublicationList(context);
+  facts.publications.provide(() => list.listWithAddresses());
+  facts.nonClients.provide(() => listNonClients(context));
   const service = new PublicationService(context, list);
   const inspector = new ServerInspector(context, service);
   const board = new VerdictBoard(context.mesh);

@@ -13,6 +13,7 @@ import {
 } from '../../mesh/members/enforced-policies.ts';
 import { firstKeyIdOf } from '../../mesh/members/trust-record.ts';
 import { RECORD_UNREADABLE } from '../../mesh/problems.ts';
+import type { LocatedPublication } from '../facts.ts';
 import { type ListContext, nameOf } from './context.ts';
 import { findWorkloadAddress, mapHostAddresses } from './end-addresses.ts';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
@@ -44,14 +45,16 @@ export class PublicationList {
   }
 
   /** Like `list`, with the current address of each target, which may be a container's. */
-  listWithAddresses() {
+  listWithAddresses(): LocatedPublication[] {
     const all = this.list();
     const hosts = all.length === 0 ? null : mapHostAddresses(this.#context);
     return all.map((each) => {
       const { host, workload } = each.target;
-      const workloadAddress = findWorkloadAddress(this.#context, each.target);
-      const address = workload === undefined ? (hosts?.get(host) ?? null) : workloadAddress;
-      return { ...each, workloadAddress, address };
+      const address =
+        workload === undefined
+          ? (hosts?.get(host) ?? null)
+          : findWorkloadAddress(this.#context, each.target);
+      return { ...each, address };
     });
   }
 

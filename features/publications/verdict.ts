@@ -8,6 +8,7 @@
  * server's NAT, for which the arrival of real clients is evidence too.
  */
 import type { Family } from '../../lib/core/ip.ts';
+import type { PublishedPortRules } from '../facts.ts';
 import type { ProxyKind } from './listeners.ts';
 import type { ProbeResult } from './probe-port.ts';
 import { isRange, type Ports } from './publication.ts';
@@ -62,8 +63,7 @@ export const isWorking = (finding: Finding): boolean =>
 export const isFailure = (finding: Finding): boolean =>
   !isWorking(finding) && !['untested', 'absent', 'no-outside-path', 'narrowed'].includes(finding);
 
-/** What the access rules do with a port's public clients. `narrowed` admits only some of them. */
-export type PortAccess = 'open' | 'narrowed' | 'closed';
+export type PortAccess = PublishedPortRules['access'];
 
 export interface InsideObservations {
   readonly ports: Ports;
