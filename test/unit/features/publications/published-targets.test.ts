@@ -87,7 +87,10 @@ test('a UDP publication fails while its container has no carrier, or lacks a gra
       workloads: { lacksCarrier: () => lacksCarrier },
     });
     const state = { isApplied: true, isFull: false, usedPort: null, probe: 'silent' } as const;
-    const context = createContext({ hostDeps: { monitor: { interfaces: () => ({ links: [] }) } } });
+    const context = createContext({
+      host: { reconciler: { commit: async () => {} } },
+      hostDeps: { monitor: { interfaces: () => ({ links: [] }) } },
+    });
     if (lacksGrant) context.facts.cutOffTargets.provide(() => CUT_OFF);
     const tester = new PublicationTester(context, service, {
       askServers: async (all) => all.map(() => ({ ...state, arrived: 0, forwarded: 0 })),
