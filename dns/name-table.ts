@@ -65,7 +65,6 @@ export interface NameMergeResult {
 }
 
 export class DnsNameTable {
-  readonly #listeners: ((changed: DnsNameEntry | null) => void)[] = [];
   /**
    * All DNS entries, keyed first by the peer that registered them and then by
    * `computeNameEntryKey`. The table holds at most MAX_DNS_ENTRIES_PER_PEER entries for each peer,
@@ -120,15 +119,6 @@ export class DnsNameTable {
     return this.#revision;
   }
 
-  /**
-   * Calls `listener` synchronously for every changed entry, possibly in the middle of a larger
-   * update. Its argument is the entry that was added, replaced or removed, or null if any may be,
-   * as when a peer gets its first entry or loses its last.
-   */
-  subscribe(listener: (changed: DnsNameEntry | null) => void): void {
-    this.#listeners.push(listener);
-  }
-
   get size(): number {
     dependOn(this);
     return this.#size;
@@ -180,15 +170,10 @@ export class DnsNameTable {
     return this.#filterVisible(this.all());
   }
 
-  /** Invalidates all cached lookups. Call this when `guard` may hide other entries than before. */
+  /** Raises the revision. Call this when `guard` may hide other entries than before. */
   handleHostNamesChanged(): void {
     this.#revision++;
-    this.#notify(null);
-  }
-
-  #notify(changed: DnsNameEntry | null): void {
     announce(this);
-    for (const listener of this.#listeners) listener(changed);
   }
 
   #filterVisible(entries: Iterable<DnsNameEntry>): Iterable<DnsNameEntry> {
@@ -343,25 +328,22 @@ export class DnsNameTable {
 
   #put(identity: string, entry: DnsNameEntry, known: DnsNameEntry | undefined): void {
     if (known !== undefined) this.#removeFromIndexes(identity, known);
-    const isFirst = addTo(this.#byOrigin, entry.origin, identity, entry);
-    if (isFirst) announce(this, entry.origin);
+    if (addTo(this.#byOrigin, entry.origin, identity, entry)) announce(this, entry.origin);
     this.#size++;
     if (isLiveNameEntry(entry)) this.#addToIndexes(identity, entry);
     else addToCount(this.#tombstoneCountByPeer, entry.origin, 1);
     this.#revisions.set(entry.origin, ++this.#revision);
-    this.#notify(isFirst ? null : entry);
+    announce(this);
   }
 
   #drop(identity: string, entry: DnsNameEntry): void {
     this.#removeFromIndexes(identity, entry);
     const isLast = removeFrom(this.#byOrigin, entry.origin, identity);
     this.#revisions.set(entry.origin, ++this.#revision);
-    if (isLiveNameEntry(entry)) this.#notify(entry);
-    else announce(this);
+    announce(this);
     if (!isLast) return;
     announce(this, entry.origin);
     this.#revisions.delete(entry.origin);
-    this.#notify(null);
   }
 
   /** Removes an entry from counts and indexes. The caller removes it from #byOrigin. */

@@ -89,7 +89,7 @@ export function startAccess(context: AccessContext, enforcement: Enforcement): v
   });
 }
 
-/** Builds the steps of a rule's way in their order, and provides the facts that follow from them. */
+/** Builds the steps of a rule's way in order, and provides the facts that follow from them. */
 export function connectRules(
   context: AccessContext,
   authority: PolicyAuthority,

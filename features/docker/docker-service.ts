@@ -120,11 +120,6 @@ export class DockerService implements WorkloadListener {
     });
   }
 
-  /** Returns whether a bridge port belongs to a container that is missing from the saved state. */
-  hasLostLease(port: string, workloadId: string): boolean {
-    return this.#endpointMonitor.hasLostLease(port, workloadId);
-  }
-
   /**
    * Starts the Docker network plugin. Call this only when the rest of the router is ready, because
    * Docker may send requests as soon as the plugin's socket exists.

@@ -45,11 +45,6 @@ export class EndpointMonitor {
     );
   }
 
-  /** Returns whether a bridge port belongs to a container whose lease is missing. */
-  hasLostLease(portName: string, workloadId: string): boolean {
-    return isContainerId(workloadId) && this.#lacksLease({ portName });
-  }
-
   readonly #lacksLease = ({ portName }: { portName: string }): boolean =>
     this.#context.facts.portsWithLostLeases.value.has(portName);
 

@@ -71,7 +71,6 @@ interface Index {
 
 /** Everything that it returns is a fact, provided that its dependencies read only facts. */
 export class NetworkDirectory {
-  readonly #listeners: (() => void)[] = [];
   readonly #deps: NetworkDirectoryDeps;
   /** The other hosts' entries. The record store limits the number of hosts. */
   readonly #entriesByHost = createFactMap<PeerName, readonly ListedNetworkEntry[]>();
@@ -117,33 +116,8 @@ export class NetworkDirectory {
         const entries = [...kept.map(withoutNames), ...joinNetworkRecords(decoded)];
         if (entries.length === 0) this.#entriesByHost.delete(host);
         else this.#entriesByHost.set(host, withOrigin(host, entries));
-        for (const listener of this.#listeners) listener();
       },
     });
-  }
-
-  /** Registers a function that is called when the entries of any host have changed. */
-  subscribe(listener: () => void): void {
-    this.#listeners.push(listener);
-  }
-
-  /**
-   * Lists a host's closed networks. `macs` is the range of MAC addresses whose frames reach no other
-   * port, or null if there is none.
-   */
-  listClosedNetworks(host: PeerName) {
-    const entries = this.#listEntriesOf(host);
-    return this.claims
-      .filter(({ origin, kind }) => origin === host && kind !== 'open')
-      .map(({ network: name, kind, subnet }) => ({
-        name,
-        subnet,
-        addresses: entries.flatMap((each) => (each.network === name ? listAddresses(each) : [])),
-        macs:
-          kind === 'automatic' && !isIpv6(subnet.address)
-            ? getMacRange({ kind, network: name }, subnet)
-            : null,
-      }));
   }
 
   /** @param allocationRange Any workload may get an address there. */
@@ -248,7 +222,6 @@ export class NetworkDirectory {
   publish(): void {
     const { localPeer, records } = this.#deps;
     const { numbered, ipv6 } = this.#ownRecords.value;
-    for (const listener of this.#listeners) listener();
     const published = records.recordsFrom(localPeer, HOST_RECORD_TYPE.dockerNetworks);
     const empty = new Uint8Array(0);
     for (let number = 0; number <= IPV6_RECORD_NUMBER; number++) {

@@ -101,7 +101,7 @@ function explainUnnamedNamespace(name: string, known: KnownTargets) {
   };
 }
 
-/** Explains why a target that matches nothing still resolves in DNS. Returns null if it does not. */
+/** Explains why a target that matches nothing still resolves in DNS, or returns null. */
 function explainUntrustedTarget(target: string, evaluator: RuleEvaluator) {
   const untrusted = evaluator.findUntrustedRecord(target);
   if (untrusted === null) return null;

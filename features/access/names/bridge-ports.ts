@@ -87,7 +87,8 @@ export function nextBridgePorts(
       ]);
       const hasLostNames =
         network !== null &&
-        (network.hasUnknownNames(id) || network.facts.portsWithLostLeases.value.has(name));
+        (network.hasUnknownNames(id) ||
+          (isContainerId(id) && network.facts.portsWithLostLeases.value.has(name)));
       const isRunning = isOpen && !registry?.isResting(id);
       return { id, index, addresses: [...addresses], opensAtMs, isOpen, isRunning, hasLostNames };
     });

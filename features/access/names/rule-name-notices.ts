@@ -58,7 +58,7 @@ export type RuleNameNotice = z.infer<typeof noticeSchema>;
 /** The notices of the other hosts, sorted by peer name. */
 export type NoticesByHost = readonly (readonly [PeerName, readonly RuleNameNotice[]])[];
 
-/** Collects the notices of other hosts, and publishes this host's. Create it before the mesh starts. */
+/** Collects other hosts' notices, and publishes this host's. Create it before the mesh starts. */
 export class NoticeExchange {
   readonly received: Fact<NoticesByHost>;
   readonly #records: Pick<RecordPubSub, 'publish'>;

@@ -1,4 +1,4 @@
-/** Describes this host for the compiler: its addresses, its ports, and the names that protect them. */
+/** Describes this host for the compiler: its addresses, its ports, and their names. */
 
 import { listLanBridges } from '../../../host/firewall/link-roles.ts';
 import type { Ip } from '../../../lib/core/ip.ts';

@@ -13,7 +13,7 @@
 import type { RouteGatewayInfo } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import { derive } from '../../../lib/core/facts.ts';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../lib/core/ip.ts';
+import { type Cidr, formatCidr } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
 import { sh } from '../../../lib/core/shell.ts';
@@ -96,11 +96,6 @@ export class RouteApprovals {
   /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
   has(network: string, gateway: PeerName): boolean {
     return this.#validFor(gateway).some((entry) => entry.network === network);
-  }
-
-  /** Returns whether the gateway is approved for a network that contains the address. */
-  coversAddress(gateway: PeerName, address: Ip): boolean {
-    return this.#validFor(gateway).some(({ cidr }) => cidrContains(cidr, address));
   }
 
   /**

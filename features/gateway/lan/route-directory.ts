@@ -23,7 +23,6 @@ import type { AdvertisedRouteInfo } from '../../../lib/api/allow-and-route-endpo
 import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { createFactMap } from '../../../lib/core/facts.ts';
 import { hasPassed } from '../../../lib/core/io/deadlines.ts';
-import type { Ip } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { sh } from '../../../lib/core/shell.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
@@ -112,11 +111,6 @@ export class RouteDirectory {
 
   isApproved(network: string, gateway: PeerName): boolean {
     return this.approvals?.has(network, gateway) ?? true;
-  }
-
-  /** Returns whether a host is an approved gateway for a network that contains the address. */
-  isGatewayFor(gateway: PeerName, address: Ip): boolean {
-    return this.approvals?.coversAddress(gateway, address) ?? false;
   }
 
   /** Returns the networks that each gateway offers, whether or not they are approved. */

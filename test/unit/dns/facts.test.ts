@@ -4,12 +4,18 @@ import { test } from 'node:test';
 import { HostNameGuard } from '../../../dns/host-name-guard.ts';
 import { DnsNameTable } from '../../../dns/name-table.ts';
 import { HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
+import { OwnedFact } from '../../../lib/core/facts.ts';
 import { trackReaders } from '../../support/fact-readers.ts';
 import { entry, LOCAL_PEER, REMOTE_PEER } from './entries.ts';
 
 function setup() {
   const owners = { nameOf: () => null, ownerOf: () => null };
-  const table = new DnsNameTable(LOCAL_PEER, new HostNameGuard('weave.local.', () => owners));
+  const [guard, lacksGrant] = [
+    new HostNameGuard('weave.local.', () => owners),
+    new OwnedFact(false),
+  ];
+  guard.lacksGrant = () => lacksGrant.value;
+  const table = new DnsNameTable(LOCAL_PEER, guard);
   const disturbedBy = trackReaders({
     name: () => table.lookUp('web.weave.local.'),
     address: () => table.lookUpReverse('1.0.32.10.in-addr.arpa.'),
@@ -19,7 +25,7 @@ function setup() {
     dropped: () => table.droppedPeerEntries,
     all: () => [...table.all()],
   });
-  return { table, disturbedBy };
+  return { table, lacksGrant, disturbedBy };
 }
 
 test('a record disturbs only the readers of its name, its address, its peer and the table', () => {
@@ -41,11 +47,11 @@ test('a record disturbs only the readers of its name, its address, its peer and 
 });
 
 test('a change of the guard, and the loss of a peer, disturb the readers of its records', () => {
-  const { table, disturbedBy } = setup();
+  const { table, lacksGrant, disturbedBy } = setup();
   table.merge([entry()]);
   assert.deepEqual(
-    disturbedBy(() => table.handleHostNamesChanged()),
-    ['name', 'address', 'all'],
+    disturbedBy(() => Object.assign(lacksGrant, { value: true })),
+    ['name', 'address'],
   );
   assert.deepEqual(
     disturbedBy(() => table.dropPeer(REMOTE_PEER)),

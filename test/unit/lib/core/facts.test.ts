@@ -1,7 +1,14 @@
 /** Tests that a function runs again exactly when a fact that it has read changes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { createFactMap, derive, OwnedFact, ProvidedFact } from '../../../../lib/core/facts.ts';
+import {
+  createFactMap,
+  derive,
+  deriveEach,
+  Memory,
+  OwnedFact,
+  ProvidedFact,
+} from '../../../../lib/core/facts.ts';
 import { hasPassed } from '../../../../lib/core/io/deadlines.ts';
 import { TrackedState } from '../../../../lib/core/stored-state.ts';
 import { testEnv } from '../../../support/env.ts';
@@ -83,4 +90,32 @@ test('a derived fact that has thrown hides no error, and recovers without a chan
   error = '';
   await waitFor('the retry', 15_000, () => seen.length > 0);
   assert.deepEqual([seen, problemLines(env.health)], [['fine'], []]);
+});
+
+test('a new key, or a change to one key, computes only that key', () => {
+  const prices = createFactMap<string, number>().set('a', 1);
+  const keys = new OwnedFact(['a']);
+  const computed: string[] = [];
+  const priceOf = deriveEach(keys, (key) => {
+    computed.push(key);
+    return prices.get(key);
+  });
+  assert.equal(priceOf('a'), 1);
+  keys.value = ['a', 'b'];
+  assert.deepEqual(keys.value.map(priceOf), [1, undefined]);
+  prices.set('b', 2);
+  assert.deepEqual(keys.value.map(priceOf), [1, 2]);
+  assert.deepEqual(computed, ['a', 'b', 'b']);
+});
+
+test('a memory remembers only what has been kept', () => {
+  const number = new OwnedFact(5);
+  const highest = new Memory(0, (previous) => Math.max(previous, number.value));
+  assert.equal(highest.value, 5);
+  number.value = 3;
+  assert.equal(highest.keep(), 3);
+  number.value = 1;
+  assert.equal(highest.value, 3);
+  highest.kept = 0;
+  assert.equal(highest.value, 1);
 });

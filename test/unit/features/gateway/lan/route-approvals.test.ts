@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { RouteApprovals } from '../../../../../features/gateway/lan/route-approvals.ts';
 import { gatewayStateSchema } from '../../../../../features/gateway/state.ts';
 import { encodeUtf8 } from '../../../../../lib/core/bytes.ts';
-import type { Ip } from '../../../../../lib/core/ip.ts';
+import { parseCidr } from '../../../../../lib/core/ip.ts';
 import type { PeerName } from '../../../../../lib/core/peer-name.ts';
 import type { PolicyAuthority } from '../../../../../mesh/members/enforced-policies.ts';
 import { testContext } from '../../../../support/context.ts';
@@ -50,8 +50,7 @@ test('a route approval covers only the given subnet, and lasts until it is revok
     [true, false],
   );
   assert.deepEqual(approver(), ['host1']);
-  assert.ok(approvals.coversAddress(GATEWAY, '192.168.1.9' as Ip));
-  assert.ok(!approvals.coversAddress(GATEWAY, '192.168.2.9' as Ip));
+  assert.deepEqual(approvals.listLans(), [{ cidr: parseCidr(LAN), gateways: [GATEWAY] }]);
   assert.ok(!approvals.has('192.168.0.0/16', GATEWAY));
   approvals.revoke(LAN, '00:00:00:00:00:02');
   assert.deepEqual([approvals.has(LAN, GATEWAY), approvals.networks()], [false, []]);
