@@ -136,6 +136,7 @@ function startTarget(t: TestContext, publication: Publication) {
     },
     host: {
       exposedCidrs: () => exposed.value,
+      exposures: () => [],
       routes: { exposedCidrs: () => exposed.value },
       reconciler: {
         add<Plan extends KernelPlan>(_scope: unknown, planner: Planner<Plan>) {
