@@ -233,13 +233,13 @@ export class NodeList implements ReflectorSink {
   }
 
   replaceAll(objects: readonly unknown[]): void {
-    const before = JSON.stringify([...this.#nodes].sort());
+    const before = this.#nodes;
     this.#nodes = new Map();
     for (const object of objects) this.#upsert(object);
     announce(this);
     const isFirst = !this.#isComplete;
     this.#isComplete = true;
-    if (isFirst || before !== JSON.stringify([...this.#nodes].sort())) this.#onChange();
+    if (isFirst || !isDeepStrictEqual(before, this.#nodes)) this.#onChange();
   }
 
   /** Adds or updates a node. Routine status updates don't trigger `onChange`. */

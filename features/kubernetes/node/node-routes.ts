@@ -1,8 +1,8 @@
 /**
  * Decides which addresses this node's pods reach through the overlay. Each router announces its
  * node's addresses in the Node's NetworkUnavailable condition. Weave Net 2 overwrites that
- * condition when it starts, so the other nodes return to the underlay after a rollback, but
- * not because a router is down. host/firewall/node-traffic-rules.ts shows the packets' path.
+ * condition when it starts, so the other nodes return to the underlay after a rollback, but not
+ * because a router is down. host/firewall/node-traffic-rules.ts shows the packets' path.
  */
 
 import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
