@@ -112,7 +112,6 @@ export class PortSecurity {
       'the traffic limit',
       () => this.checkTraffic(),
     );
-    // The plan ends with the reconciler, so it needs no scope.
     this.#plan = this.#host.reconciler.add<PortSecurityPlan>(UNTIL_STOPPED, {
       name: 'firewall/ports',
       what: 'the port security rules, which stop workloads from spoofing source addresses',
@@ -213,9 +212,9 @@ export class PortSecurity {
 
   /** Removes a pod's port. Call this after the interface has been deleted. Idempotent. */
   async delete(name: string): Promise<void> {
-    if (!this.#ports.delete(name)) return;
-    this.#publish();
-    await this.#settle();
+    if (this.#ports.delete(name)) this.#publish();
+    // The kernel's event may have removed the port first, and that change may still be pending.
+    if (this.ports() !== null && !this.#plan?.isSettled) await this.#settle();
   }
 
   /** A fact: the ports of local pods, or null if port security is disabled or not installed. */
