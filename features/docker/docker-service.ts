@@ -32,7 +32,6 @@ import { EndpointMonitor } from './endpoint-monitor.ts';
 import { EngineOutageMonitor } from './engine-outage-monitor.ts';
 import { IpamDriver } from './ipam-driver.ts';
 import { LegacyContainers } from './legacy/containers.ts';
-import type { NetworkDirectory } from './network-directory.ts';
 import { NetworkDriver } from './network-driver.ts';
 import { NetworkCoordinator } from './networks/network-coordinator.ts';
 import { PortBinder } from './networks/port-binder.ts';
@@ -49,7 +48,6 @@ const RETRY_INTERVAL_MS = 15_000;
 
 export class DockerService implements WorkloadListener {
   readonly resolvers: ResolverManager;
-  readonly directory: NetworkDirectory;
   readonly #context: DockerContext;
   /** The background work, which stops before the plugin does. */
   readonly #checks: Scope;
@@ -73,8 +71,7 @@ export class DockerService implements WorkloadListener {
     this.#context = context;
     this.#binder = new PortBinder(context);
     this.#coordinator = new NetworkCoordinator(context);
-    this.directory = this.#coordinator.directory;
-    this.resolvers = new ResolverManager(context, this.directory, linger);
+    this.resolvers = new ResolverManager(context, this.#coordinator.directory, linger);
     context.scope.add('Docker plugin', () =>
       Promise.all(this.#pluginSockets.splice(0).map((socket) => socket.close())),
     );
@@ -278,7 +275,7 @@ export class DockerService implements WorkloadListener {
       plugin: this.#isServing ? buildPluginReport(config.docker) : undefined,
       docker: {
         containers: [...names].sort(),
-        networks: this.directory.report(),
+        networks: this.#coordinator.directory.report(),
         routedAddresses: this.#coordinator.routedAddresses,
         hostPorts: used
           .filter((lease) => isOpen(this.#context, lease))

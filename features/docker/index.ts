@@ -9,7 +9,7 @@ import { DEFAULT_CONTAINER_ENGINE_SOCKETS } from '../../lib/core/containers.ts';
 import { isUnprivilegedRelay } from '../../lib/core/io/router-requirements.ts';
 import type { ParentContext } from './context.ts';
 import type { DockerService } from './docker-service.ts';
-import { listPlacedNames } from './placements/index.ts';
+import { listPlacedNames } from './placements/signed-placements.ts';
 import type { Linger } from './resolver/resolver-manager.ts';
 
 /**

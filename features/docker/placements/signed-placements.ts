@@ -45,6 +45,14 @@ export function readSignedPlacements(members: Members): Map<string, ServicesByHo
   return placements;
 }
 
+/** Lists the DNS name, without the domain, of each placed service on each of its hosts. */
+export const listPlacedNames = (members: Members): { name: string; host: PeerName }[] =>
+  [...readSignedPlacements(members)].flatMap(([project, placement]) =>
+    [...placement].flatMap(([host, services]) =>
+      services.map((service) => ({ name: `${service}.${project}`.toLowerCase(), host })),
+    ),
+  );
+
 /** Returns the changes that replace a project's placement. There are none if it is the same. */
 export function planPlacement(
   members: Members,

@@ -18,8 +18,8 @@ import type { GrantService } from '../../../../features/access/guards/grant-serv
 import { connectRules } from '../../../../features/access/index.ts';
 import { createNameFacts } from '../../../../features/access/names/name-facts.ts';
 import { formatAllowRule } from '../../../../features/access/rules/rule.ts';
-import { listPlacedNames } from '../../../../features/docker/placements/index.ts';
 import { PlacementBook } from '../../../../features/docker/placements/placement-book.ts';
+import { listPlacedNames } from '../../../../features/docker/placements/signed-placements.ts';
 import { RouteApprovals } from '../../../../features/gateway/lan/route-approvals.ts';
 import { listNonClients, type MemberContext } from '../../../../features/publications/context.ts';
 import { PublicationCommands } from '../../../../features/publications/publication-commands.ts';
