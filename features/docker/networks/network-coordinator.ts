@@ -47,8 +47,11 @@ import { addStandIns, chooseSubnet, toAllocatedAddress } from './automatic-subne
 import { buildHostAccessTable, buildIsolationTable, type HostAccess } from './isolation-rules.ts';
 
 const SYNC_POLL_MS = 50;
-/** Each plan lists all of the host's routes, which a routing daemon may change all the time. */
-const ROUTES_PACE = { delayMs: 0, intervalMs: 1000 };
+/**
+ * Each plan lists all of the host's routes, which a routing daemon may change all the time. The
+ * delay lets a new container's rules go first, so that its route is written while `nft` runs.
+ */
+const ROUTES_PACE = { delayMs: 100, intervalMs: 1000 };
 /** Before Linux 5.14, a subnet's lowest address is a broadcast address, so a host cannot use it. */
 const HAS_ZERO_BROADCAST = /^5\.([0-9]|1[0-3])\./.test(release());
 
