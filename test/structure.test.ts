@@ -27,6 +27,7 @@ const files = directories
   .filter((path) => /\.tsx?$/.test(path) && !path.endsWith('_pb.ts'))
   .map((path) => ({ path, text: readFileSync(join(projectRoot, path), 'utf8') }));
 
+const isDirectoryName = (name: string): boolean => !name.includes('.');
 const isProduct = (path: string): boolean => !/^(test|bench)\b/.test(path);
 
 /** Fails with one line per violation, because `deepEqual` would truncate a long list. */
@@ -60,7 +61,7 @@ test('every value in a shell command is quoted by the sh tag', () => {
 
 test('a feature can be imported by neither another feature nor the layers below it', () => {
   const features = readdirSync(join(projectRoot, 'features'))
-    .filter((name) => name !== 'README.md')
+    .filter(isDirectoryName)
     .map((name) => `features/${name}`);
   assert.ok(features.length > 1);
   for (const feature of features) {
@@ -76,7 +77,7 @@ test('a feature can be imported by neither another feature nor the layers below 
 test('the diagram in ARCHITECTURE.md names every top-level directory and feature', () => {
   const [, diagram = ''] = readFileSync(join(projectRoot, 'ARCHITECTURE.md'), 'utf8').split('```');
   const inside = ['features', 'lib'].flatMap((name) => readdirSync(join(projectRoot, name)));
-  const expected = [...directories, ...inside.filter((name) => name !== 'README.md')];
+  const expected = [...directories, ...inside.filter(isDirectoryName)];
   assert.deepEqual(diagram.match(/[a-z]+(?=\/)/g)?.sort(), expected.sort());
 });
 
@@ -171,7 +172,7 @@ test('every file has a header comment', () => {
 });
 
 test('every top-level source directory and every feature has a README', () => {
-  const features = files.flatMap(({ path }) => /^features\/[^/]+/.exec(path) ?? []);
+  const features = files.flatMap(({ path }) => /^features\/[^/]+(?=\/)/.exec(path) ?? []);
   const sources = [...new Set([...directories, ...features])].filter((name) => name !== 'docs');
   assertNone(sources.filter((name) => !existsSync(join(projectRoot, name, 'README.md'))));
 });

@@ -1,3 +1,4 @@
+/** The stored state as the features see it. */
 import { announce, dependOn } from './facts.ts';
 
 /**

@@ -218,9 +218,9 @@ const WAITS: Readonly<Record<string, Wait>> = {
       'features/docker/networks/port-binder.ts waitUntilBound',
       'host/host-firewall.ts settle settleBridgeTable',
       'host/host-network.ts settleFirewall',
-      'host/reconciler/reconciled-plan.ts commit #waiters',
+      'host/reconciler/reconciled-plan.ts commit settle',
       'host/reconciler/reconciler.ts commit',
-      'host/reconciler/plan-writer.ts settle',
+      'lib/core/io/follower.ts settle',
     ],
     async create(world) {
       const { deps: hostDeps, assertApplied } = createSlowHost(world);
@@ -446,6 +446,7 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'features/membership/hand-over-service.ts while',
     'features/publications/publication-channel.ts #waiting',
     'host/port-security.ts waitUntilOpen #openWaiters',
+    'host/reconciler/table-writer.ts #waitForRepair',
     'lib/core/io/waiting.ts waitAtMost',
     'router/peers/peer-connection-service.ts waitForInitialConnections',
     'router/upgrade/dry-run.ts untilReady',
@@ -466,8 +467,10 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
   'only a request that joins the wait prolongs it, and the API limits their number': [
     'workloads/cni/command-handler.ts #waitForBacklog',
   ],
-  'it waits once for each table and store, whose waits are tested above': [
-    'lib/core/io/commit-barrier.ts commitChanges',
+  'it waits a limited number of times for plans, followers and stores, which are tested above': [
+    'lib/core/io/commit-barrier.ts commitChanges commitTo',
+    'workloads/names/dns-redirector.ts settle',
+    'workloads/registry/reconciler.ts settle',
   ],
   'it is a chain of promises, in which a caller waits only for earlier callers': [
     'dns/io/listeners.ts #pendingRefresh',
@@ -500,8 +503,8 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'mesh/io/tcp-session.ts #stallTimer',
     'mesh/peer/peer-name-conflict-resolver.ts QUIET_MS',
   ],
-  'while transactions postpone the periodic check, any foreign change causes a repair': [
-    'host/reconciler/table-writer.ts QUIET_MS',
+  'while transactions postpone the fingerprint, any foreign change causes a repair': [
+    'host/reconciler/table-writer.ts QUIET_MS #fingerprintTimer',
   ],
   'the host must not send traffic while any of its addresses conflicts': [
     'workloads/addresses/address-service.ts while',
