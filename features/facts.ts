@@ -1,6 +1,6 @@
 /**
- * Where the features meet. Each fact is plain data, has one writer, and has a value that holds while
- * its writer does not run. No feature calls another.
+ * Where the features meet. Each fact is plain data, has one writer, and has a value that holds
+ * while its writer does not run. No feature calls another.
  */
 import type { RoutedNetwork } from '../host/filter/filter-rule.ts';
 import { ProvidedFact } from '../lib/core/facts.ts';

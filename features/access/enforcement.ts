@@ -1,6 +1,7 @@
 /**
  * Joins the steps of a rule's way into one plan for the reconciler. Each step is a fact that reads
- * only earlier ones. This is the only part of the feature that starts before the mesh and DNS exist.
+ * only earlier ones. This is the only part of the feature that starts before the mesh and DNS
+ * exist.
  *
  *   signed rules ─▶ saved rules ─▶ grants ─▶ names ─▶ tables ─▶ the gate
  */

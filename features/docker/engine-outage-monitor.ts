@@ -76,7 +76,9 @@ export class EngineOutageMonitor {
     return isUsed ? hostDeps.monitor.changeCount('ruleset') : null;
   }
 
-  /** Call this some seconds after a change, because Docker restores its rules after some reloads. */
+  /**
+   * Call this some seconds after a change, because Docker restores its rules after some reloads.
+   */
   checkFirewallRules(): void {
     const { hostDeps } = this.#context;
     const changes = this.#countChanges();

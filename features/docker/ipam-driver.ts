@@ -287,7 +287,9 @@ export class IpamDriver {
     );
   }
 
-  /** A replacement that exits before it is identified leaves the lease to its removed predecessor. */
+  /**
+   * A replacement that exits before it is identified leaves the lease to its removed predecessor.
+   */
   #listGoneOwners(): string[] {
     const { leases, workloads } = this.#context;
     return leases.list().flatMap(({ container, isReleased, expiresAtMs }) => {

@@ -27,7 +27,9 @@ export interface KernelPlan {
   readonly sysctls?: readonly (readonly [key: string, value: string])[];
   /** The rules that stand in for the tables between a flush and its repair. */
   readonly afterFlush?: readonly FlushGuardRule[];
-  /** What stays closed from the next boot until a plan is applied, or null if it is not known yet. */
+  /**
+   * What stays closed from the next boot until a plan is applied, or null if it is not known yet.
+   */
   readonly atBoot?: BootProtection | null;
   /**
    * Whether facts are still arriving. The plan then does not replace the tables that the previous

@@ -50,7 +50,9 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   /** Null until the first attempt to write a plan has ended. */
   readonly #outcome = new OwnedFact<PlanState<Plan> | null>(null, Object.is);
   readonly #pending = new OwnedFact<Plan | null>(null, Object.is);
-  /** Resolves when a provisional plan no longer keeps the inherited tables. Null unless one does. */
+  /**
+   * Resolves when a provisional plan no longer keeps the inherited tables. Null unless one does.
+   */
   #wait: PromiseWithResolvers<void> | null = null;
   /** The routes as they were last written, or null if they are unknown. */
   #routes: { readonly spec: KernelPlan['routing']; readonly hostChanges: number } | null = null;

@@ -193,7 +193,9 @@ export class ProvidedFact<T> implements Fact<T> {
   }
 }
 
-/** Returns a map in which each entry is a fact, and so is the whole. Replace values to change them. */
+/**
+ * Returns a map in which each entry is a fact, and so is the whole. Replace values to change them.
+ */
 export const createFactMap = <Key, Value>(): FactMap<Key, Value> => shallowReactive(new Map());
 export type FactMap<Key, Value> = Omit<Map<Key, Value>, `getOrInsert${string}`>;
 

@@ -67,8 +67,8 @@ interface PingAttempt {
 }
 
 /**
- * The constructor reads the meaning of every source and target, so that the indexes, which are built
- * on first use, read no facts.
+ * The constructor reads the meaning of every source and target, so that the indexes, which are
+ * built on first use, read no facts.
  */
 export class RuleEvaluator {
   readonly rules: readonly AllowRule[];

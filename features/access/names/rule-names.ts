@@ -5,8 +5,8 @@
  *
  *   saved-records.ts ─▶ name-meaning.ts ─▶ rule-evaluator.ts ─▶ local-names.ts
  *
- * Each of them is a pure function. Each name is a fact of its own, so a new rule or a new DNS record
- * resolves only the names that it concerns.
+ * Each of them is a pure function. Each name is a fact of its own, so a new rule or a new DNS
+ * record resolves only the names that it concerns.
  */
 
 import { isDeepStrictEqual } from 'node:util';

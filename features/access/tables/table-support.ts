@@ -1,6 +1,6 @@
 /**
- * Holds what the tables need from the kernel while there is a rule: br_netfilter, conntrack, and the
- * log of dropped packets.
+ * Holds what the tables need from the kernel while there is a rule: br_netfilter, conntrack, and
+ * the log of dropped packets.
  */
 
 import { BridgeNetfilter } from '../../../host/bridge/bridge-netfilter.ts';

@@ -18,8 +18,8 @@ export class Scheduler {
 
   /**
    * Calls `run` soon, and again whenever a fact that it has read changes (../facts.ts), or it has
-   * failed. It must be idempotent. If it is synchronous, a request that changes such a fact waits for
-   * it, and for the plans and files that it changes. Use the reconciler for the kernel's state.
+   * failed. It must be idempotent. If it is synchronous, a request that changes such a fact waits
+   * for it, and for the plans and files that it changes. Use the reconciler for the kernel's state.
    * @param name What is kept up to date. It appears in a warning if `run` fails twice in a row.
    */
   follow(name: string, run: () => unknown): Follower {
