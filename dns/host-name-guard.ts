@@ -6,6 +6,7 @@
 
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../lib/core/containers.ts';
 import { canonicalizeDomainName } from '../lib/core/domain-name.ts';
+import { OwnedFact } from '../lib/core/facts.ts';
 import type { PeerName } from '../lib/core/peer-name.ts';
 import type { DnsNameEntry } from './name-entry.ts';
 
@@ -25,15 +26,26 @@ const HOST_IDS: readonly string[] = [HOST_DNS_PSEUDO_CONTAINER_ID, 'weave:expose
 export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
+type GrantCheck = (entry: GuardedEntry) => boolean;
+
 export class HostNameGuard {
-  /** Returns whether a record's host may not use its name. It reads only facts (features/access). */
-  lacksGrant: (entry: GuardedEntry) => boolean = () => false;
+  /** A fact, because saved records are looked up before features/access installs its check. */
+  readonly #lacksGrant = new OwnedFact<GrantCheck>(() => false, Object.is);
   readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;
 
   constructor(domain: string, owners: () => HostNameOwners) {
     this.#domainSuffix = `.${domain}`;
     this.#owners = owners;
+  }
+
+  /** Returns whether a record's host may not use its name. It reads only facts. */
+  get lacksGrant(): GrantCheck {
+    return this.#lacksGrant.value;
+  }
+
+  set lacksGrant(check: GrantCheck) {
+    this.#lacksGrant.value = check;
   }
 
   /** Returns the host for which a fully qualified name is reserved, or null if there is none. */

@@ -58,3 +58,12 @@ test('a change of the guard, and the loss of a peer, disturb the readers of its 
     ['name', 'address', 'entries', 'origin', 'dropped', 'all'],
   );
 });
+
+test('a lookup that precedes the check for grants is repeated once that is installed', () => {
+  const { table, disturbedBy } = setup();
+  table.merge([entry()]);
+  assert.deepEqual(
+    disturbedBy(() => Object.assign(table.guard as HostNameGuard, { lacksGrant: () => true })),
+    ['name', 'address'],
+  );
+});
