@@ -375,6 +375,7 @@ export class IpamClient {
 
   /** Returns the IPv4 addresses within the subnet that are allocated to the workload `ident`. */
   lookup(ident: string, subnet: Cidr | null): readonly Cidr[] {
+    dependOn(this.#runner, 'allocations');
     const ipv4 = subnet && toIpv4Cidr(this.#ipv6Mapping.requireIpv4Cidr(subnet));
     return this.#allocator.lookup(ident, ipv4).map(fromNumericIpv4Cidr);
   }

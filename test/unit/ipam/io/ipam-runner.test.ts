@@ -20,6 +20,7 @@ import type { Problem } from '../../../../lib/core/problem.ts';
 import { formatProblem } from '../../../../lib/core/problem.ts';
 import { explainLocalMemberStatus } from '../../../../lib/health/connection-problems.ts';
 import type { GossipData } from '../../../../mesh/gossip/gossip-channel.ts';
+import { trackReaders } from '../../../support/fact-readers.ts';
 import { nextIp } from '../../../support/next-ip.ts';
 import { waitFor } from '../../../support/wait.ts';
 import { ScriptedAllocator } from './scripted-machine.ts';
@@ -85,6 +86,16 @@ function rig(log: Logger = silentLogger) {
 
 const SUBNET = parseCidr('10.32.0.0/12');
 const any = (ident: string) => ({ ident, subnet: SUBNET, watched: true });
+
+test("an allocation disturbs the readers of its workload's addresses", async () => {
+  const { store, client } = rig();
+  const disturbedBy = trackReaders({ addresses: () => client.lookup('a', SUBNET) });
+  assert.deepEqual(
+    disturbedBy(() => client.allocate(any('a'))),
+    ['addresses'],
+  );
+  await store.finishWrite();
+});
 
 test('IP allocations complete only after they are saved, and those made during a disk write share the next write', async () => {
   const { store, client } = rig();
