@@ -58,19 +58,25 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   #routes: { readonly spec: KernelPlan['routing']; readonly hostChanges: number } | null = null;
   /** Whether the sweep is running the plan, and whether the kernel has differed from it. */
   #sweep: { hasDiffered: boolean } | null = null;
+  /** How often the plan has been computed. */
+  #version = 0;
 
   constructor(planner: Planner<Plan>, deps: ReconcilerDeps) {
     this.name = planner.name;
     this.#planner = planner;
     this.#deps = deps;
-    this.planned = derive(() => planner.plan(), Object.is);
+    this.planned = derive(() => {
+      this.#version += 1;
+      return planner.plan();
+    }, Object.is);
     this.#protectAtBoot = planner.protectsAtBoot ? deps.bootProtector.register(planner.name) : null;
     // A repair skips the pause between plans.
     this.#tables = new TableWriter(planner, deps, () => void this.settle().catch(() => {}));
     this.#follower = new Follower(
       () => this.#reconcile(),
       () => {
-        if (this.holdsRequests) noteChange(this);
+        // The change may end at a derived fact whose value stays the same.
+        if (this.holdsRequests) noteChange(this, this.#version);
       },
       planner.pace,
     );
@@ -135,18 +141,19 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
 
   /**
    * Like `settle`, but also waits for the end of a provisional plan, and ignores a stopped one.
+   * @param version Unless a later plan is computed, the caller is spared that wait and any error.
    * @throws {WeaveError} The kernel's error, or `router-starting`.
    */
-  async commit(): Promise<void> {
+  async commit(version = -Infinity): Promise<void> {
     try {
       await this.settle();
-      if (this.#wait === null) return;
+      if (this.#wait === null || this.#version === version) return;
       await waitAtMost(this.#wait.promise, SYNC_TIMEOUT_MS);
       if (this.#wait !== null)
         throw new WeaveError('router-starting', 'the router is waiting for data from its peers');
       await this.settle();
     } catch (error) {
-      if (!this.#follower.isStopped) throw error;
+      if (!this.#follower.isStopped && this.#version !== version) throw error;
     }
   }
 

@@ -15,13 +15,16 @@ import { errorText, RequestError } from '../errors.ts';
 /** A state file or a plan for the kernel, which lags behind the state in memory. */
 export interface Committable {
   readonly medium: 'firewall' | 'disk';
-  /** Resolves once every change made before the call has reached the medium, or else rejects. */
-  commit(): Promise<void>;
+  /**
+   * Resolves once every change made before the call has reached the medium, or else rejects.
+   * @param version The lowest one that the request has passed to `noteChange`.
+   */
+  commit(version?: number): Promise<void>;
 }
 
 interface RequestChanges {
-  /** Everything that the request and its earlier attempts have changed. */
-  readonly targets: Set<Committable>;
+  /** What the request and its earlier attempts have changed, with the versions from before. */
+  readonly targets: Map<Committable, number>;
   /** The targets that have changed since the request last waited for them. */
   readonly uncommitted: Set<Committable>;
   /** The failures that the request has passed to `deferFirewallError`. */
@@ -40,12 +43,15 @@ const currentRequests = new AsyncLocalStorage<readonly RequestChanges[]>();
  * What each running or failed request has changed. A repeated request finds its change in memory
  * and changes nothing, but must not succeed before the first attempt's change is complete.
  */
-const unfinished = new LRUCache<string, Set<Committable>>({ max: MAX_UNFINISHED_REQUESTS });
+const unfinished = new LRUCache<string, Map<Committable, number>>({ max: MAX_UNFINISHED_REQUESTS });
 
-/** Makes the current request, if there is one, wait for `target`. */
-export function noteChange(target: Committable): void {
+/**
+ * Makes the current request, if there is one, wait for `target`.
+ * @param version Its version before the change, if the change may turn out not to affect it.
+ */
+export function noteChange(target: Committable, version = -Infinity): void {
   for (const { targets, uncommitted } of currentRequests.getStore() ?? []) {
-    targets.add(target);
+    targets.set(target, Math.min(version, targets.get(target) ?? Infinity));
     uncommitted.add(target);
   }
 }
@@ -86,9 +92,10 @@ export function deferFirewallError(error: unknown): void {
  * @throws {RequestError} The handler's error, or `change-incomplete`.
  */
 export async function runAndCommit(key: string, handle: () => unknown): Promise<void> {
-  const targets = unfinished.get(key) ?? new Set();
+  const targets = unfinished.get(key) ?? new Map<Committable, number>();
   unfinished.set(key, targets);
-  const request = { targets, uncommitted: new Set(targets), firewallErrors: [], isAnswered: false };
+  const uncommitted = new Set(targets.keys());
+  const request = { targets, uncommitted, firewallErrors: [], isAnswered: false };
   try {
     await currentRequests.run([request], async () => {
       await handle();
@@ -111,7 +118,9 @@ async function commitTo(medium: Committable['medium'], request: RequestChanges):
     for (const target of targets) request.uncommitted.delete(target);
     await Promise.all(
       targets.map((target) =>
-        target.commit().catch((error) => errors.set(target, errorText(error))),
+        target
+          .commit(request.targets.get(target))
+          .catch((error) => errors.set(target, errorText(error))),
       ),
     );
   }

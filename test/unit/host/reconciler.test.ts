@@ -5,7 +5,7 @@ import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promi
 import { TABLES } from '../../../host/firewall/layout.ts';
 import type { KernelPlan, Planner } from '../../../host/reconciler/kernel-plan.ts';
 import { Reconciler } from '../../../host/reconciler/reconciler.ts';
-import { OwnedFact } from '../../../lib/core/facts.ts';
+import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { runAndCommit } from '../../../lib/core/io/commit-barrier.ts';
 import { testContext } from '../../support/context.ts';
 import { testEnv } from '../../support/env.ts';
@@ -166,6 +166,26 @@ test('a rejected plan fails its request, is reported, and is retried unasked', a
   await waitFor('the retry', 10_000, () => plan.state.kind === 'applied');
   assert.deepEqual([written(), problemLines(env.health)], [['all 1', 'all 2'], []]);
 });
+
+for (const state of ['rejected', 'provisional'])
+  test(`a ${state} plan holds no request whose change a derived fact has absorbed`, async (t) => {
+    const count = new OwnedFact(1);
+    const isMany = derive(() => count.value > 2);
+    const isProvisional = new OwnedFact(true);
+    const table = () => ({
+      ...TABLES.publications[0],
+      sets: {},
+      chains: { quiet: { rules: [isMany.value ? 'drop' : 'accept'] } },
+    });
+    const plan = () => ({ tables: [table()], isProvisional: isProvisional.value });
+    const world = setUp(t, { plan }, state === 'provisional');
+    world.kernel.judge = () => 'no memory';
+    await world.plan.settle().catch(() => {});
+    await runAndCommit(`absorbed ${state}`, () => count.value++);
+    const request = runAndCommit(`passed on ${state}`, () => count.value++);
+    isProvisional.value = false;
+    await assert.rejects(request, /no memory/);
+  });
 
 test('an optional plan that the kernel has never accepted fails no request', async (t) => {
   const { kernel, port, plan } = setUp(t, { isOptional: true });
