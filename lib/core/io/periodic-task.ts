@@ -2,6 +2,8 @@
  * Runs all periodic tasks of a thread from a single timer, which sleeps until the next task is due.
  * Waking up costs more CPU time than most of the tasks do, so they are due only on common ticks.
  */
+import { outsideRequests } from './commit-barrier.ts';
+
 export const TICK_MS = 500;
 
 /** The tick on which each task is due next. */
@@ -48,7 +50,9 @@ export class PeriodicTask {
     clearInterval(sleep?.timer);
     const ticks = untilTick - tick;
     last = { tick, atMs: performance.now() };
-    sleep = { ticks, timer: setInterval(() => PeriodicTask.#wake(ticks), ticks * TICK_MS).unref() };
+    // A request may start a task, but the timer then runs the tasks of the whole router.
+    const wake = (): void => outsideRequests(() => PeriodicTask.#wake(ticks));
+    sleep = { ticks, timer: setInterval(wake, ticks * TICK_MS).unref() };
   }
 
   static #wake(ticks: number): void {

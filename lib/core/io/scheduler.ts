@@ -9,8 +9,9 @@ import { PeriodicTask } from './periodic-task.ts';
 
 export class Scheduler {
   readonly #health: HealthTracker;
-  readonly #tasks = new Set<PeriodicTask>();
-  readonly #followers = new Set<Follower>();
+  /** Each has the function that removes its warning, which would keep its owner in memory. */
+  readonly #tasks = new Map<PeriodicTask, () => void>();
+  readonly #followers = new Map<Follower, () => void>();
 
   constructor(health: HealthTracker) {
     this.#health = health;
@@ -25,13 +26,13 @@ export class Scheduler {
   follow(name: string, run: () => unknown): Follower {
     const entry = { medium: 'firewall', commit: async () => follower.catchUp() } as const;
     const follower: Follower = new Follower(run, () => noteChange(entry));
-    this.#followers.add(follower);
-    this.#health.watch(() => {
+    const unwatch = this.#health.watch(() => {
       const { failure, isStopped } = follower;
       if (failure === null || failure.count < 2 || isStopped) return null;
       const text = `failed to update ${name}: ${errorText(failure.error)}`;
       return OPERATION_FAILED.create(`router/${name}`, text);
     });
+    this.#followers.set(follower, unwatch);
     return follower;
   }
 
@@ -62,14 +63,14 @@ export class Scheduler {
       isRunning = false;
     };
     const task = new PeriodicTask(intervalMs, () => void check());
-    this.#tasks.add(task);
     // Warn only after two consecutive failures, because a single failure may be caused by a
     // component that is shutting down.
     const unwatch = this.#health.watch(() =>
-      failures > 1 && this.#tasks.has(task)
+      failures > 1
         ? OPERATION_FAILED.create(`router/${name}`, `periodic check of ${name} failed: ${reason}`)
         : null,
     );
+    this.#tasks.set(task, unwatch);
     if (runNow) void check();
     return () => {
       task.stop();
@@ -80,7 +81,8 @@ export class Scheduler {
 
   /** Starts each run of `follow` that is due, without its pause. One that keeps failing is left. */
   catchUp(): void {
-    for (const follower of this.#followers) if (follower.failure === null) follower.catchUp();
+    for (const follower of this.#followers.keys())
+      if (follower.failure === null) follower.catchUp();
   }
 
   /** Like `every`, but only while `isNeeded`, a function of facts, returns true. */
@@ -114,9 +116,11 @@ export class Scheduler {
   }
 
   stop(): void {
-    for (const task of this.#tasks) task.stop();
+    for (const [work, unwatch] of [...this.#tasks, ...this.#followers]) {
+      void work.stop();
+      unwatch();
+    }
     this.#tasks.clear();
-    for (const follower of this.#followers) void follower.stop();
     this.#followers.clear();
   }
 }
