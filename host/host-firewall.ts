@@ -11,6 +11,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { formatUniqueSubnets } from '../lib/core/cidr-validation.ts';
 import { errorCode, errorText, isResourceExhaustion } from '../lib/core/errors.ts';
 import { derive, type Fact, OwnedFact, untracked } from '../lib/core/facts.ts';
+import { noteChange } from '../lib/core/io/commit-barrier.ts';
 import { hasPassed } from '../lib/core/io/deadlines.ts';
 import type { Pace } from '../lib/core/io/follower.ts';
 import { cidrContains, isIpv6, parseCidr } from '../lib/core/ip.ts';
@@ -160,8 +161,11 @@ export class HostFirewall {
     await Promise.all([this.settleBridgeTable(), this.#arpPlan.commit().catch(() => {})]);
   }
 
+  /** The request fails at the barrier, which cannot tell that it has caused a kernel event. */
   settleBridgeTable(): Promise<void> {
-    return this.#bridgePlan.commit().catch(() => {});
+    return this.#bridgePlan.commit().catch(() => {
+      if (this.#bridgePlan.holdsRequests) noteChange(this.#bridgePlan);
+    });
   }
 
   /** Leaves port 53 to other DNS servers, including the flows that were being redirected. */

@@ -276,9 +276,11 @@ export class HostNetwork {
       const problem = isAssigned ? null : (this.routes.createConflictChecker()(address) ?? wider);
       if (problem !== null) throw new RequestError('network-taken', problem, 409);
       const options = { masquerade, automatic, open: open ?? existing?.open ?? false };
-      const changed = await this.#exposures.expose(cidr, options, async () =>
-        this.#firewall.value?.settle(),
-      );
+      const changed = await this.#exposures.expose(cidr, options, async () => {
+        await this.#firewall.value?.settle();
+        // A stopping router keeps its rules as they are, so they may lack the address.
+        if (this.#scope.isStopping) throw new WeaveError('stopping', 'the router is stopping');
+      });
       this.routes.check();
       return changed;
     });

@@ -128,6 +128,8 @@ export function planNodeRouting(
   plan: NodeRoutingPlan,
 ): NodeKernelPlan {
   const { config, monitor } = context;
+  // udev applies the host's own `rp_filter` to a new veth, perhaps after this plan's.
+  monitor.changeCount('sysctls');
   const sysctls = buildSysctls(config.bridge, exposed);
   const [bridge, veth] = [config.bridge, NODE_VETH.entry].map((wanted) =>
     links.find(({ name }) => name === wanted),

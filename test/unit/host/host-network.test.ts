@@ -3,18 +3,26 @@
 import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { type TestContext, test } from 'node:test';
+import { setTimeout as delay } from 'node:timers/promises';
 import { TABLES } from '../../../host/firewall/layout.ts';
 import { HostNetwork } from '../../../host/host-network.ts';
 import { createHostDeps, type HostDeps } from '../../../host/linux/host-deps.ts';
+import { NODE_VETH } from '../../../host/linux/interface-names.ts';
 import type { ExposedAddressRecord } from '../../../host/routes/exposed-address-manager.ts';
 import { WeaveError } from '../../../lib/core/errors.ts';
 import { doubtAllFacts } from '../../../lib/core/facts.ts';
+import { runAndCommit } from '../../../lib/core/io/commit-barrier.ts';
 import type { Pace } from '../../../lib/core/io/follower.ts';
 import { parseCidr } from '../../../lib/core/ip.ts';
 import { withNetns } from '../../../lib/sys/netns.ts';
 import { createContainerEngines } from '../../../workloads/registry/container-inspector.ts';
+import { fake } from '../../support/context.ts';
 import { newHealth, testEnv } from '../../support/env.ts';
-import { hostNetworkContext, memoryHostStore } from '../../support/fakes/host-store.ts';
+import {
+  type HostOverrides,
+  hostNetworkContext,
+  memoryHostStore,
+} from '../../support/fakes/host-store.ts';
 import { problemLines } from '../../support/problems.ts';
 import { requireNetns } from '../../support/requirements.ts';
 import { waitFor } from '../../support/wait.ts';
@@ -23,7 +31,12 @@ import { addNetns } from '../lib/sys/netns-lab.ts';
 const EXPOSED = '10.2.1.100/24';
 
 /** Creates a host. Tests inject failures by replacing the methods of `nft` and `ip`. */
-function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = [], pace?: Pace) {
+function createHost(
+  t: TestContext,
+  stored: readonly ExposedAddressRecord[] = [],
+  pace?: Pace,
+  config: HostOverrides = {},
+) {
   const netns = addNetns(t, 'h');
   const health = newHealth();
   const real = createHostDeps(
@@ -36,7 +49,7 @@ function createHost(t: TestContext, stored: readonly ExposedAddressRecord[] = []
   );
   const deps: HostDeps = { ...real, nft: { ...real.nft }, ip: { ...real.ip } };
   const scope = { isStopping: false };
-  const context = hostNetworkContext(deps, { store: memoryHostStore(stored) });
+  const context = hostNetworkContext(deps, { ...config, store: memoryHostStore(stored) });
   const network = new HostNetwork(context, scope, pace && { routes: pace, repairs: pace });
   t.after(async () => {
     await network.stop();
@@ -199,6 +212,52 @@ test("a stopping router's rules stay as they are, apart from the DNS redirect", 
   assert.equal(fingerprint(), before);
   await network.removeDnsRedirect();
   assert.ok(!real.nft.listChains(real.netns.host).some(({ name }) => name === 'redirect-own-dns'));
+});
+
+test('a stopping router exposes no address, because its rules would lack it', async (t) => {
+  if (!requireNetns(t)) return;
+  const { network, scope } = createHost(t);
+  await network.setUp();
+  scope.isStopping = true;
+  await assert.rejects(network.expose(EXPOSED, { masquerade: true }), { code: 'stopping' });
+  assert.deepEqual((await network.bridgeState()).cidrs, []);
+});
+
+test("an attach fails if the kernel rejects the filter for the container's other interfaces", async (t) => {
+  if (!requireNetns(t)) return;
+  const { netns, deps, network } = createHost(t);
+  const container = addNetns(t, 'c');
+  const addPort = (name: string, master: string) => {
+    const peer = ['peer', 'name', name, 'netns', container.path];
+    netns.ip('link', 'add', name, 'master', master, 'type', 'veth', ...peer);
+  };
+  netns.ip('link', 'add', 'docker0', 'type', 'bridge');
+  addPort('veth1', 'docker0');
+  await network.setUp();
+  deps.nft.apply = () => Promise.reject(new Error('no memory'));
+  const attach = () => {
+    addPort('vethwepl1', 'weave');
+    return network.filterAttachedContainers();
+  };
+  await assert.rejects(runAndCommit('attach', attach), /previous rules \(no memory\)/);
+});
+
+test("the node veth's reverse path filter is restored after another program has set it", async (t) => {
+  if (!requireNetns(t)) return;
+  const kubernetes = fake<NonNullable<HostOverrides['kubernetes']>>({ isSecondNetwork: false });
+  const { netns, real, network } = createHost(t, [], undefined, { kubernetes });
+  const key = `net/ipv4/conf/${NODE_VETH.exit}/rp_filter`;
+  const isLoose = () => real.sysctl.read(real.netns.host, key) === '2';
+  // The real check would load a kernel module.
+  t.mock.method(network, 'ensureBridgeNetfilter', () => {});
+  await network.setUp();
+  network.facts.nodeRoutes.value = { routes: [], sources: [] };
+  await network.settleFirewall();
+  // Let the events of the new veth pass, each of which would cause a repair too.
+  await delay(1500);
+  assert.ok(isLoose());
+  withNetns(netns.path, () => writeFileSync(`/proc/sys/${key}`, '1'));
+  await waitFor('the loose filter', 5000, isLoose);
 });
 
 test('a firewall probe between an IPv4 and an IPv6 address is rejected', async (t) => {
