@@ -7,6 +7,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { announce, dependOn, OwnedFact } from '../../lib/core/facts.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import type { NftTableName } from '../../lib/core/nftables-types.ts';
 import type { FlushGuard, GuardedTables } from '../firewall/flush-guard.ts';
 import { NftScriptApplier } from '../firewall/nft-script-applier.ts';
@@ -20,6 +21,7 @@ const FINGERPRINT_INTERVAL_MS = 30_000;
 const QUIET_MS = 1000;
 /** Limits the CPU time that is lost to a program which keeps overwriting the tables. */
 const REPAIR_INTERVAL_MS = 200;
+const READ_RETRY_MS = 1000;
 
 export interface TableWriterDeps extends HostDeps {
   readonly flushGuard: Pick<FlushGuard, 'update'>;
@@ -98,16 +100,21 @@ export class TableWriter<Plan extends KernelPlan> implements GuardedTables {
    * @param isSuspect Whether to compare them even without an event.
    */
   check(isSuspect: boolean): boolean {
+    const { clock } = this.#deps.env;
     dependOn(this);
     const sinceMs = this.#touchedAtMs;
     if (sinceMs === null && !(isSuspect && this.#fingerprint)) return this.#damagedAtMs !== null;
     this.#touchedAtMs = null;
     const isInherited = this.hasInheritedTables.value;
     const found = isInherited || this.#fingerprint !== null ? this.#read() : null;
-    if (isInherited ? found === '' : found === null || found !== this.#fingerprint) {
+    if (isInherited && found === null) {
+      // A provisional plan must not replace them, but they may have been flushed.
+      this.#touchedAtMs = sinceMs;
+      hasPassed(clock, clock.nowMs() + READ_RETRY_MS);
+    } else if (isInherited ? found === '' : found === null || found !== this.#fingerprint) {
       this.hasInheritedTables.value = false;
       [this.#inKernel, this.#fingerprint] = [null, null];
-      this.#damagedAtMs ??= sinceMs ?? this.#deps.env.clock.nowMs();
+      this.#damagedAtMs ??= sinceMs ?? clock.nowMs();
     }
     this.#updateGuard();
     return this.#damagedAtMs !== null;

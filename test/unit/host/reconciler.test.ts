@@ -148,6 +148,18 @@ test('a provisional plan replaces inherited tables that were flushed, but not ch
   await waitFor('the repair', 5000, () => written().includes('all 1'));
 });
 
+test('inherited tables that cannot be read after a flush block traffic until they can', async (t) => {
+  const { kernel, plan, reconciler, written, flush } = setUp(t, {}, true);
+  await plan.settle();
+  kernel.fingerprint = () => assert.fail('no buffer space');
+  flush();
+  await plan.settle();
+  assert.deepEqual([reconciler.flushGuard.isInEffect, written()], [false, []]);
+  kernel.fingerprint = () => kernel.content;
+  await waitFor('the repair', 5000, () => reconciler.flushGuard.isInEffect);
+  assert.deepEqual(written(), ['all 1']);
+});
+
 test('a rejected plan fails its request, is reported, and is retried unasked', async (t) => {
   let applied = 0;
   const { env, kernel, port, plan, written } = setUp(t, { onApplied: () => applied++ });
