@@ -8,7 +8,6 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import { isVmId } from '../../workloads/vms/vm-registry.ts';
 import type { ListContext, MemberContext } from './context.ts';
 import type { Publication, PublicationEnd } from './publication.ts';
-import type { PublicationList } from './publication-list.ts';
 
 /** `lookUpWithHidden` also finds a name without its grant, which only its own host accepts. */
 type LookUpMethod = 'lookUp' | 'lookUpWithHidden';
@@ -56,7 +55,7 @@ export class EndAddresses {
   /** The IPv4 addresses of the current publications' ends. */
   readonly #addresses: Fact<ReadonlyMap<string, Ip>>;
 
-  constructor(context: MemberContext, publications: PublicationList) {
+  constructor(context: MemberContext, publications: { list(): readonly Publication[] }) {
     this.#context = context;
     let known: ReadonlyMap<string, Ip> = new Map();
     this.#addresses = derive(() => (known = this.#locate(publications.list(), known)));

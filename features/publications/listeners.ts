@@ -3,12 +3,12 @@
  * Such a proxy hides each client behind a private address, which a service may trust.
  */
 import { readdirSync, readlinkSync } from 'node:fs';
+import type { HostContext } from '../../host/context.ts';
 import { type NetnsHandle, runInsideNetns } from '../../host/linux/netns-manager.ts';
 import { announce, dependOn, derive, type Fact } from '../../lib/core/facts.ts';
 import { readListeningSockets } from '../../lib/core/io/socket-table.ts';
 import { readOrNull, readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
-import type { MemberContext } from './context.ts';
 import type { Ports } from './publication.ts';
 
 /**
@@ -79,7 +79,7 @@ export class HostListeners {
   /** The sockets of the last scan, by inode. */
   #owners = new Map<number, { readonly sinceMs: number; readonly proxy: ProxyKind | null }>();
 
-  constructor({ env, scope, hostDeps }: MemberContext, wanted: Fact<readonly Ports[]>) {
+  constructor({ env, scope, hostDeps }: HostContext, wanted: Fact<readonly Ports[]>) {
     this.found = derive(() => {
       dependOn(this);
       return this.#findProxies(readListeners(hostDeps.netns.host, wanted.value), env.clock.nowMs());

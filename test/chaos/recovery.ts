@@ -8,7 +8,7 @@ import type { Environment } from './environment.ts';
  */
 export const TIMERS = {
   gossip: [1, 'spec/protocol.md', 'One second after a change, it also compares digests'],
-  reconcile: [5, 'host/README.md', 'It runs within five seconds of any netlink event'],
+  reconcile: [5, 'host/README.md', 'after a second, but at most every five'],
   pathTimeout: [5, 'spec/protocol.md', 'but at least 750 ms and at most 5 seconds'],
   pathProbe: [5, 'spec/protocol.md', 'Path probes continue at least every 5 seconds.'],
   nameRemoval: [5, 'dns/README.md', '5 s after it leaves the topology'],

@@ -2,10 +2,14 @@
 
 import { errorText } from '../errors.ts';
 import type { HealthTracker } from '../health-tracker.ts';
+import type { Problem } from '../problem.ts';
 import { OPERATION_FAILED } from '../problems.ts';
 import { noteChange } from './commit-barrier.ts';
 import { Follower } from './follower.ts';
 import { PeriodicTask } from './periodic-task.ts';
+
+const describeFailure = (name: string, text: string): Problem =>
+  OPERATION_FAILED.create(`router/${name}`, text);
 
 export class Scheduler {
   readonly #health: HealthTracker;
@@ -30,7 +34,7 @@ export class Scheduler {
       const { failure, isStopped } = follower;
       if (failure === null || failure.count < 2 || isStopped) return null;
       const text = `failed to update ${name}: ${errorText(failure.error)}`;
-      return OPERATION_FAILED.create(`router/${name}`, text);
+      return describeFailure(name, text);
     });
     this.#followers.set(follower, unwatch);
     return follower;
@@ -67,7 +71,7 @@ export class Scheduler {
     // component that is shutting down.
     const unwatch = this.#health.watch(() =>
       failures > 1
-        ? OPERATION_FAILED.create(`router/${name}`, `periodic check of ${name} failed: ${reason}`)
+        ? describeFailure(name, `periodic check of ${name} failed: ${reason}`)
         : null,
     );
     this.#tasks.set(task, unwatch);

@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { GrantService } from '../../../../features/access/guards/grant-service.ts';
 import type { GrantsContext } from '../../../../features/access/guards/guarded-names.ts';
+import { FeatureFacts } from '../../../../features/facts.ts';
 import type { ChangeMembersRequest } from '../../../../lib/api/membership-endpoints.ts';
 import { hostHolder } from '../../../../mesh/members/grants.ts';
 import { computeHostKeyId, decodeTrustRecord } from '../../../../mesh/members/trust-record.ts';
@@ -21,6 +22,7 @@ function start() {
   const context = fake<GrantsContext>({
     env: rig.env,
     scope: rig.context.scope,
+    facts: new FeatureFacts(),
     names: null,
     enforcement: {},
     sleeve: { setAddressGuard: () => {} },

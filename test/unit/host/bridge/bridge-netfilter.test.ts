@@ -23,5 +23,5 @@ test("a failed read does not turn off the filtering of other programs' bridges",
   rmSync(path, { recursive: true });
   writeFileSync(path, '1');
   sysctl.retryFailedWrites();
-  assert.deepEqual([readFileSync(path, 'utf8'), filter.problem], ['1', null]);
+  assert.deepEqual([readFileSync(path, 'utf8'), filter.problem.value], ['1', null]);
 });

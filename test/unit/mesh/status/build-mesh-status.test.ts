@@ -21,7 +21,7 @@ function statesAfter(code: string, direct: boolean): string[] {
   const sources = {
     topology: { table: { self: {}, peers: new Map() }, routes: { routes: {} } },
     sessions: { table: { admitted: () => [] }, refusals: () => [], warnings: () => [] },
-    dialer: { targets: () => [target], configuredTargets: () => [] },
+    dialer: { targets: () => [target], locations: { configured: { targetsAsEntered: [] } } },
     peers: [],
     gossip: {},
     transports: {},

@@ -43,6 +43,10 @@ async function startSetup(
     ip: { routes: () => [{ destination: parseCidr('::/0'), device: 'eth0' }], links: () => [] },
     netns: {},
   };
+  const follow = (name: string) => {
+    started.push(name);
+    return { catchUp: () => {} };
+  };
   const context = fake<RunContext>({
     signal: aborter.signal,
     cni: { counters: () => ({}) },
@@ -60,10 +64,10 @@ async function startSetup(
     },
     config: { ipam: null },
     hostDeps,
-    host: { ipv6Forwarding: new Ipv6ForwardingChecker(fake(hostDeps)) },
+    host: { ipv6Forwarding: new Ipv6ForwardingChecker(fake(hostDeps)), exposures: () => [], settleFirewall: async () => {} },
     client: {},
     readinessFile: { write: (reason: string | null) => void started.push(reason ?? 'ready') },
-    env: { ...env, scheduler: { every } },
+    env: { ...env, scheduler: { every, follow } },
     reporter: {
       health: {
         checkReadiness: async () => ({ ok: true }),
