@@ -33,7 +33,7 @@ export interface ReconcilerDeps extends TableWriterDeps {
  * How long a request waits while a plan is provisional. This must exceed the time for which a slow
  * neighbour can delay the facts (mesh/gossip/catch-up-tracker.ts).
  */
-export const SYNC_TIMEOUT_MS = 25_000;
+const SYNC_TIMEOUT_MS = 25_000;
 
 export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   readonly medium = 'firewall';

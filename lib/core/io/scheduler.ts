@@ -70,9 +70,7 @@ export class Scheduler {
     // Warn only after two consecutive failures, because a single failure may be caused by a
     // component that is shutting down.
     const unwatch = this.#health.watch(() =>
-      failures > 1
-        ? describeFailure(name, `periodic check of ${name} failed: ${reason}`)
-        : null,
+      failures > 1 ? describeFailure(name, `periodic check of ${name} failed: ${reason}`) : null,
     );
     this.#tasks.set(task, unwatch);
     if (runNow) void check();

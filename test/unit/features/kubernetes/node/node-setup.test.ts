@@ -64,7 +64,11 @@ async function startSetup(
     },
     config: { ipam: null },
     hostDeps,
-    host: { ipv6Forwarding: new Ipv6ForwardingChecker(fake(hostDeps)), exposures: () => [], settleFirewall: async () => {} },
+    host: {
+      ipv6Forwarding: new Ipv6ForwardingChecker(fake(hostDeps)),
+      exposures: () => [],
+      settleFirewall: async () => {},
+    },
     client: {},
     readinessFile: { write: (reason: string | null) => void started.push(reason ?? 'ready') },
     env: { ...env, scheduler: { every, follow } },
