@@ -102,6 +102,8 @@ class Fixture {
   addPod({ name, mac }: typeof FIRST): (source: string) => Promise<boolean> {
     const lab = this.#lab;
     const netns = lab.addNetns('pod');
+    // A real pod is down until `add` returns. An earlier frame would mark it as another workload.
+    lab.sysctl(netns, 'net/ipv6/conf/default/disable_ipv6', '1');
     this.ip(`link del ${name}`);
     lab.addVethPair({ netns, device: 'eth0' }, { netns: this.#netns, device: name }, 1376);
     lab.ip(netns, [`link set eth0 address ${formatMac(mac)}`, 'route add default dev eth0']);
