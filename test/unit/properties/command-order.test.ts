@@ -45,7 +45,7 @@ async function createNetwork(...commands: readonly string[]): Promise<CommandNet
 
 /** Runs commands as a user does, who repeats the refused ones at the end. */
 async function outcomeOf(commands: readonly string[]) {
-  const network = new CommandNetwork();
+  using network = new CommandNetwork();
   const succeeds = async (command: string): Promise<boolean> => {
     const before = [...network.members.store.policies.values()];
     try {

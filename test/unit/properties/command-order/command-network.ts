@@ -14,6 +14,7 @@ import { readPublishedPorts, type WithDns } from '../../../../features/access/co
 import { Enforcement } from '../../../../features/access/enforcement.ts';
 import type { CommandContext } from '../../../../features/access/explain/known-targets.ts';
 import { RuleDiagnostics } from '../../../../features/access/explain/rule-diagnostics.ts';
+import { AdminGate } from '../../../../features/access/guards/admin-gate.ts';
 import type { GrantService } from '../../../../features/access/guards/grant-service.ts';
 import { connectRules } from '../../../../features/access/index.ts';
 import { createNameFacts } from '../../../../features/access/names/name-facts.ts';
@@ -73,6 +74,9 @@ function foundNetwork(): ReturnType<NetworkMembership['state']> {
   return members.state();
 }
 const FOUNDED = foundNetwork();
+
+// There is no data plane, and mapping its flow table costs each network a full garbage collection.
+AdminGate.prototype.guard = () => {};
 
 export class CommandNetwork {
   readonly members = createMember(HOSTS.home, FOUNDED);
@@ -249,6 +253,10 @@ export class CommandNetwork {
       ),
       publications: this.judgePublications(),
     };
+  }
+
+  [Symbol.dispose](): void {
+    this.#context.env.scheduler.stop();
   }
 
   async #place(host: string): Promise<void> {
