@@ -190,8 +190,6 @@ export const GRANTS: Record<string, Operation> = {
   'change-trust': (model) =>
     withAdmin(model, members(model), (host, admin) => {
       if (isAdmin(host) || host.kind === 'short-lived') return [];
-      // A promoted worker has had two tokens, and the manual does not say whose grants remain.
-      if (host.isDemoted && host.hasTokenGrants) return [];
       const { id, name } = host;
       const hasFullGrant = isTrusted(host);
       return [
