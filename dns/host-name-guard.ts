@@ -26,26 +26,18 @@ const HOST_IDS: readonly string[] = [HOST_DNS_PSEUDO_CONTAINER_ID, 'weave:expose
 export const isHostAddressEntry = ({ containerId }: GuardedEntry): boolean =>
   HOST_IDS.includes(containerId);
 
-type GrantCheck = (entry: GuardedEntry) => boolean;
-
 export class HostNameGuard {
-  /** A fact, because saved records are looked up before features/access installs its check. */
-  readonly #lacksGrant = new OwnedFact<GrantCheck>(() => false, Object.is);
+  /**
+   * The check of whether a record's host may not use its name, which reads only facts. It is a fact
+   * itself, because saved records are looked up before features/access installs it.
+   */
+  readonly lacksGrant = new OwnedFact<(entry: GuardedEntry) => boolean>(() => false);
   readonly #domainSuffix: string;
   readonly #owners: () => HostNameOwners;
 
   constructor(domain: string, owners: () => HostNameOwners) {
     this.#domainSuffix = `.${domain}`;
     this.#owners = owners;
-  }
-
-  /** Returns whether a record's host may not use its name. It reads only facts. */
-  get lacksGrant(): GrantCheck {
-    return this.#lacksGrant.value;
-  }
-
-  set lacksGrant(check: GrantCheck) {
-    this.#lacksGrant.value = check;
   }
 
   /** Returns the host for which a fully qualified name is reserved, or null if there is none. */
@@ -60,7 +52,7 @@ export class HostNameGuard {
     if (owner !== null) {
       return origin === owner && (isHostAddressEntry(entry) || containerId === EXTERNAL_ADDRESS_ID);
     }
-    if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return !this.lacksGrant(entry);
+    if (containerId !== HOST_DNS_PSEUDO_CONTAINER_ID) return !this.lacksGrant.value(entry);
     // A name in another domain never resolves, and is needed to report the misconfiguration.
     const label = this.#labelOf(hostname);
     return label === null || label === this.#owners().nameOf(origin);

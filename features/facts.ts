@@ -132,6 +132,8 @@ export class FeatureFacts {
   readonly nodeNames = new ProvidedFact<ReadonlyMap<string, string>>(new Map());
 
   // Written by access.
+  /** The DNS names without the domain that are in a rule or an admin's, and so need a grant. */
+  readonly reservedNames = new ProvidedFact<ReadonlySet<string>>(new Set());
   /** The keys are the publications' texts. A publication without an entry is open. */
   readonly publishedPortRules = new ProvidedFact<ReadonlyMap<string, PublishedPortRules>>(
     new Map(),

@@ -80,8 +80,9 @@ export class GrantService {
     this.#names = guarded;
     if (names?.table.guard && guarded) {
       // This host's own names keep working here, so that its rules still protect them.
-      names.table.guard.lacksGrant = (entry) =>
+      names.table.guard.lacksGrant.value = (entry) =>
         entry.origin !== localPeer && guarded.lacksGrant(entry);
+      facts.reservedNames.provide(() => guarded.listReserved());
     }
     sleeve.onAddressRefused = (host, address) => {
       const atMs = env.clock.nowMs();

@@ -131,17 +131,23 @@ export class GuardedNames {
     );
   }
 
+  /** Lists the names that a worker's record cannot have without a grant, except as a replica. */
+  listReserved(): Set<string> {
+    const { ruleNames, withheld } = this.guarded.value;
+    const entries = [...this.#admins.value].flatMap((admin) => this.#listLiveEntries(admin));
+    return new Set([
+      ...ruleNames,
+      ...withheld.map(({ name }) => name),
+      ...entries.map(({ hostname }) => this.#nameOf(hostname)),
+    ]);
+  }
+
   /** Lists the live records of these hosts that lack a grant. */
   listUngranted(
     hosts: readonly PeerName[],
   ): { host: PeerName; subject: string; address: string }[] {
     return hosts
-      .flatMap((host) => [...this.#table.entriesOf(host)].sort(compareNameEntriesInWireOrder))
-      .filter(
-        (entry) =>
-          isLiveNameEntry(entry) &&
-          isWithinDomain(canonicalizeDomainName(entry.hostname), this.#domain),
-      )
+      .flatMap((host) => this.#listLiveEntries(host).sort(compareNameEntriesInWireOrder))
       .filter((entry) => this.lacksGrant(entry))
       .map(({ origin, hostname, data }) => ({
         host: origin,
@@ -276,6 +282,15 @@ export class GuardedNames {
 
   #isInLan(address: Ip): boolean {
     return this.#context.facts.approvedLans.value.some(({ cidr }) => cidrContains(cidr, address));
+  }
+
+  /** Leaves out the names in other domains, which never resolve. */
+  #listLiveEntries(host: PeerName): DnsNameEntry[] {
+    return [...this.#table.entriesOf(host)].filter(
+      (entry) =>
+        isLiveNameEntry(entry) &&
+        isWithinDomain(canonicalizeDomainName(entry.hostname), this.#domain),
+    );
   }
 
   #lookUp(name: string): DnsNameEntry[] {

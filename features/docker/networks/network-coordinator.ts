@@ -71,19 +71,19 @@ export class NetworkCoordinator {
   readonly #bridgeConflicts = new OwnedFact<readonly Problem[]>([]);
 
   constructor(context: DockerContext) {
-    const { names, host, scope } = context;
+    const { names, host, scope, localPeer, members, facts } = context;
     this.#context = context;
     this.directory = new NetworkDirectory({
-      localPeer: context.localPeer,
+      localPeer,
       derivedRange: context.hostDeps.ipv6Mapping.range,
       records: context.mesh.records,
       listOwnEntries: () => this.#listLocalEntries(),
       isGranted: (peer, subject) => this.#isGranted(peer, subject),
       isProtectedName: (origin, name) => {
         if (names === null || isWithinDomain(`${name}.`, names.domain)) return false;
-        const entry = { hostname: `${name}.${names.domain}`, origin, containerId: '' };
+        const isOwn = origin === localPeer || members?.hostNames.nameOf(origin) === name;
         // A name with a dot may be that of a site on the Internet.
-        return name.includes('.') || names.table.guard?.lacksGrant(entry) === true;
+        return name.includes('.') || (!isOwn && facts.reservedNames.value.has(name));
       },
       listDnsNames: (peer, data) =>
         names === null

@@ -14,7 +14,7 @@ function setup() {
     new HostNameGuard('weave.local.', () => owners),
     new OwnedFact(false),
   ];
-  guard.lacksGrant = () => lacksGrant.value;
+  guard.lacksGrant.value = () => lacksGrant.value;
   const table = new DnsNameTable(LOCAL_PEER, guard);
   const disturbedBy = trackReaders({
     name: () => table.lookUp('web.weave.local.'),
@@ -63,7 +63,9 @@ test('a lookup that precedes the check for grants is repeated once that is insta
   const { table, disturbedBy } = setup();
   table.merge([entry()]);
   assert.deepEqual(
-    disturbedBy(() => Object.assign(table.guard as HostNameGuard, { lacksGrant: () => true })),
+    disturbedBy(() =>
+      Object.assign((table.guard as HostNameGuard).lacksGrant, { value: () => true }),
+    ),
     ['name', 'address'],
   );
 });

@@ -106,6 +106,20 @@ test("a rule's name, and the name behind its CNAME, count only with a grant", ()
   assert.deepEqual(usersOf('10.32.0.4'), [SERVER, OTHER]);
 });
 
+test("the names in rules and the admins' names are reserved, and no others", () => {
+  const { publish, addRule, facts } = setUp();
+  const reserved = (): string[] => [...facts.reservedNames.value].sort();
+  publish(SERVER, 'blog', '10.32.0.3');
+  publish(CABIN, 'DB', '10.32.0.4');
+  publish(CABIN, '', '10.32.0.5', { hostname: 'elsewhere.' });
+  assert.deepEqual(reserved(), ['db']);
+  addRule('clients');
+  publish(HOME, 'clients', `web.${DOMAIN}`, { containerId: EXTERNAL_ADDRESS_ID });
+  assert.deepEqual(reserved(), ['clients', 'db', 'web']);
+  publish(CABIN, 'DB', '10.32.0.4', { tombstone: 1 });
+  assert.deepEqual(reserved(), ['clients', 'web']);
+});
+
 test("an address is open to a worker with a matching pattern, and to its name's host", () => {
   const { publish, addRule, service, usersOf } = setUp();
   publish(SERVER, 'server', '10.32.0.3', { containerId: EXTERNAL_ADDRESS_ID });

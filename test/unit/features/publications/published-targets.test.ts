@@ -61,7 +61,7 @@ const createContext = (members: Fake<MemberContext>): MemberContext => {
 test('the report has the one address that the target chooses, even for a name without its grant', () => {
   const hostNames = { nameOf: () => null, ownerOf: () => null };
   const guard = new HostNameGuard(DOMAIN, () => hostNames);
-  guard.lacksGrant = () => true;
+  guard.lacksGrant.value = () => true;
   const table = new DnsNameTable(SERVER, guard);
   const record = { hostname: `web.${DOMAIN}`, type: 'A', origin: HOME, version: 1 } as const;
   for (const data of ['10.32.0.6', '10.32.0.5'])
