@@ -304,7 +304,7 @@ export class DockerService implements WorkloadListener {
     if (kind === 'died') void this.#placementGuard.scan();
     if (kind === 'destroyed') void this.#placementGuard.handleDestroyed(id);
     if (kind === 'started') {
-      void this.#binder.poll();
+      void this.#binder.identifyNow();
       void this.#configurator.setUpPending().catch(logFailure);
       void this.#legacy.handleStarted(id);
     } else if (kind === 'destroyed') {

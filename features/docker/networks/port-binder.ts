@@ -15,7 +15,9 @@ import type { KernelPlan } from '../../../host/reconciler/kernel-plan.ts';
 import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts';
 import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.ts';
 import { errorText, WeaveError } from '../../../lib/core/errors.ts';
-import { derive, OwnedFact } from '../../../lib/core/facts.ts';
+import { announce, dependOn, derive, OwnedFact, untracked } from '../../../lib/core/facts.ts';
+import { hasPassed } from '../../../lib/core/io/deadlines.ts';
+import type { Follower } from '../../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.ts';
 import { parseMac } from '../../../lib/core/mac.ts';
@@ -28,7 +30,7 @@ import {
   writeArpRequest,
 } from '../../../lib/sys/ethernet/arp.ts';
 import { sendFrame } from '../../../lib/sys/ethernet/packet-socket.ts';
-import { type DockerContext, isOpen } from '../context.ts';
+import { type DockerContext, follow, isOpen } from '../context.ts';
 import type { DockerNetwork } from '../engine-client.ts';
 import { buildProxyRules } from '../ipv6/published-ports.ts';
 import { getEndpointHostVethName, listPossiblePortNames } from '../veth-manager.ts';
@@ -46,9 +48,9 @@ interface GatewayEndpoint {
 
 type GatewayBinding = PortAddresses & Pick<GatewayEndpoint, 'siblings'>;
 
-/** Polling is fast while containers start, to bind a port before its program runs. */
-const FAST_POLL = { intervalMs: 20, durationMs: 5000 };
-const RETRY_INTERVAL_MS = 1000;
+/** Retries are fast while containers start, to bind a port before its program runs. */
+const FAST_RETRY = { delayMs: 20, durationMs: 5000 };
+const RETRY_DELAY_MS = 1000;
 /** How long a new endpoint waits for the engine, which may itself be waiting for the plugin. */
 const ENGINE_WAIT_MS = 1000;
 /** How long a port may remain unidentified before that is reported. */
@@ -72,16 +74,15 @@ export class PortBinder {
   readonly #isReady = new OwnedFact(false);
   /** A provisional plan would make requests wait for an engine that may never answer. */
   readonly #keepsInheritedTables = derive(() => !this.#isReady.value && this.#hasInheritedTables);
-  /** The change count of the host's interfaces at the last poll, or null unless the binder runs. */
-  #seenChanges: number | null = null;
+  /** The change count of the host's interfaces at the last attempt. */
+  #seenChanges = -1;
   /** The time since which `#gateway` has been incomplete, or null if every port is identified. */
   #incompleteSinceMs: number | null = null;
   /** The gateway bridge's ports when all were last identified. Other changes need no engine. */
   #identifiedPorts: string | null = null;
   #lastError: unknown = null;
-  #pendingRefresh: Promise<void> | null = null;
-  #fastPollEndMs = 0;
-  #timer: NodeJS.Timeout | undefined;
+  #fastRetryEndMs = 0;
+  #follower: Follower | null = null;
 
   constructor(context: DockerContext) {
     this.#context = context;
@@ -101,14 +102,13 @@ export class PortBinder {
 
   start(): void {
     const { hostDeps, scope } = this.#context;
-    const unsubscribe = hostDeps.monitor.subscribe('interfaces', () => void this.poll());
-    scope.add('Docker ports', () => {
-      clearTimeout(this.#timer);
-      this.#seenChanges = null;
-      return unsubscribe();
-    });
-    this.#seenChanges = -1;
-    void this.poll();
+    // The fact announces a new port only after its burst, and the container cannot send until then.
+    scope.add(
+      'Docker ports',
+      hostDeps.monitor.subscribe('interfaces', () => void this.identifyNow()),
+    );
+    this.#follower = follow(this.#context, 'the gateway ports', () => this.#identify());
+    this.#follower.catchUp();
   }
 
   get #hasInheritedTables(): boolean {
@@ -121,39 +121,36 @@ export class PortBinder {
    * @throws {WeaveError} `nft-failed`
    */
   async waitUntilBound(): Promise<void> {
-    const isFirst = !this.#hasContainers || !this.#isReady.value;
-    const refresh = this.poll();
     // The first rules would cut off the running containers that they do not list.
-    if (isFirst) await waitAtMost(refresh, ENGINE_WAIT_MS);
+    if (!this.#hasContainers || !this.#isReady.value)
+      await waitAtMost(this.identifyNow(), ENGINE_WAIT_MS);
     this.#readLinks();
     await this.#enforce();
   }
 
-  /** Identifies the gateway bridge's new ports, and repeats that until all are identified. */
-  async poll(): Promise<void> {
-    if (this.#seenChanges === null) return;
-    if (this.#pendingRefresh !== null) return await this.#pendingRefresh;
-    const nowMs = this.#context.env.clock.nowMs();
-    const { monitor } = this.#context.hostDeps;
-    const changes = monitor.changeCount('interfaces');
+  /** Tries to identify the gateway bridge's new ports without any pause. It never rejects. */
+  async identifyNow(): Promise<void> {
+    announce(this);
+    await this.#follower?.settle().catch(() => {});
+  }
+
+  async #identify(): Promise<void> {
+    const { env, hostDeps } = this.#context;
+    dependOn(this);
+    const nowMs = env.clock.nowMs();
+    const changes = hostDeps.monitor.changeCount('interfaces');
     if (changes !== this.#seenChanges) {
       this.#seenChanges = changes;
       this.#incompleteSinceMs ??= nowMs;
-      this.#fastPollEndMs = nowMs + FAST_POLL.durationMs;
+      this.#fastRetryEndMs = nowMs + FAST_RETRY.durationMs;
     }
-    if (this.#incompleteSinceMs !== null) {
-      this.#pendingRefresh = this.#refresh().catch((error: unknown) => {
-        this.#lastError = error;
-      });
-      await this.#pendingRefresh;
-      this.#pendingRefresh = null;
-    }
-    clearTimeout(this.#timer);
-    const hasChanged = monitor.changeCount('interfaces') !== changes;
-    if (!hasChanged && this.#incompleteSinceMs === null) return;
-    const isFast = hasChanged || nowMs < this.#fastPollEndMs;
-    const delayMs = isFast ? FAST_POLL.intervalMs : RETRY_INTERVAL_MS;
-    this.#timer = setTimeout(() => void this.poll(), delayMs).unref();
+    if (this.#incompleteSinceMs === null) return;
+    // The engine sends no event when it lists an endpoint, so a deadline causes the next attempt.
+    const isFast = nowMs < this.#fastRetryEndMs;
+    hasPassed(env.clock, nowMs + (isFast ? FAST_RETRY.delayMs : RETRY_DELAY_MS));
+    await untracked(() => this.#refresh()).catch((error: unknown) => {
+      this.#lastError = error;
+    });
   }
 
   async #refresh(): Promise<void> {
@@ -194,7 +191,7 @@ export class PortBinder {
    * be matched yet, and asking the engine would only slow down the container's start.
    */
   #isAwaitingMove(links: readonly LinkState[]): boolean {
-    if (this.#context.env.clock.nowMs() >= this.#fastPollEndMs) return false;
+    if (this.#context.env.clock.nowMs() >= this.#fastRetryEndMs) return false;
     const moved = new Set(links.filter(isMoved).map(({ name }) => name));
     return (
       `${this.#gateway.value.ports.filter((port) => moved.has(port))}` === this.#identifiedPorts

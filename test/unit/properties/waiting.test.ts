@@ -487,7 +487,6 @@ const EXEMPT: Readonly<Record<string, readonly string[]>> = {
     'mesh/io/mesh-runner.ts #timer',
   ],
   'a change leaves the timer running, shortens it, or does its work immediately': [
-    'features/docker/networks/port-binder.ts #timer',
     'features/kubernetes/node/membership-controller.ts #targetsTimer debounce',
     'mesh/io/happy-eyeballs.ts #nextAttemptTimer',
     'workloads/registry/container-engine-watcher.ts #timer',
