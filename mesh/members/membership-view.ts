@@ -26,9 +26,9 @@ import {
 import type { CertifiedHostKey, StoredKeyRevocation, TrustStore } from './trust-store.ts';
 
 export class MembershipView {
-  /** The records and their indexes. Only `NetworkMembership` may change the store. */
+  /** The records and their indexes. Only `LocalMembership` may change the store. */
   readonly store: Omit<TrustStore, 'receive' | 'pinCaKey'>;
-  readonly #firstSeen: FirstSeenTimes;
+  protected readonly firstSeen: FirstSeenTimes;
   readonly #summaries = derive(
     () =>
       [...this.store.certificates.keys()].flatMap((name) =>
@@ -48,7 +48,7 @@ export class MembershipView {
 
   constructor(store: TrustStore, firstSeen: FirstSeenTimes) {
     this.store = store;
-    this.#firstSeen = firstSeen;
+    this.firstSeen = firstSeen;
   }
 
   /** The public CA key that this host trusts, in hex. It changes with the password. */
@@ -149,7 +149,7 @@ export class MembershipView {
   policies(type: PolicyEntry['type']): PolicySummary[] {
     return [...this.store.policiesOf(type)].map(([key, entry]) => ({
       ...entry,
-      firstSeenMs: this.#firstSeen.get(key) ?? 0,
+      firstSeenMs: this.firstSeen.get(key) ?? 0,
     }));
   }
 
@@ -226,7 +226,7 @@ export class MembershipView {
     const usable = hasUnknownCriticalFlag(key) ? 'unsupported' : 'active';
     const hostName = rank > 0 ? (key.hostName?.label ?? null) : this.hostNames.nameOf(name);
     const status = rank > 0 ? 'shadowed' : this.store.denylist.has(keyId) ? 'denied' : usable;
-    const firstSeenMs = this.#firstSeen.get(formatCertificateKey(key)) ?? 0;
+    const firstSeenMs = this.firstSeen.get(formatCertificateKey(key)) ?? 0;
     const removeAfterSeconds = key.ephemeral?.removeAfterSeconds ?? null;
     return {
       name,

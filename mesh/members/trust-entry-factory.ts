@@ -3,12 +3,14 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import { isConfirmedName } from './certified-host-names.ts';
 import type { AuthenticatedHost, MembershipDeps } from './membership-types.ts';
 import type { MembershipView } from './membership-view.ts';
+import type { CertificateSerial } from './serial-ranges.ts';
 import {
   type CertifiedName,
   computeHostKeyId,
   type HostCertificate,
   KEY_ID_BYTES,
   type KeyRevocation,
+  SERIES_BYTES,
   type TrustEntry,
 } from './trust-record.ts';
 import type { CertifiedHostKey } from './trust-store.ts';
@@ -18,12 +20,20 @@ export const MAX_REPLACED_KEYS = 64;
 const MAX_REVOCATION_SEQUENCE = 0xffff;
 export const MAX_NAME_TIME_MS = 2 ** 48 - 1;
 
-export type IssuedFields = Pick<
+type IssuedFields = Pick<
   HostCertificate,
   'isAdmin' | 'tokenId' | 'hostName' | 'ephemeral' | 'unknown'
 >;
 
+/** What a join asks for an ephemeral host. Without `removeAfterSeconds`, the host is permanent. */
+export interface RequestedTerms {
+  readonly removeAfterSeconds?: number | undefined;
+  readonly firstKeyId?: string | undefined;
+}
+
 export class TrustEntryFactory {
+  /** The serial of the last ephemeral certificate that this process has issued. */
+  lastSerial: CertificateSerial | null = null;
   readonly #view: MembershipView;
   readonly #author: PeerName;
   readonly #deps: MembershipDeps;
@@ -64,6 +74,23 @@ export class TrustEntryFactory {
       },
       ...replaced.map((key) => this.revoke(key, 'replaced')),
     ];
+  }
+
+  /** Returns the ephemeral part of a joining host's certificate. A member keeps the one it has. */
+  chooseTerms(
+    host: AuthenticatedHost,
+    { removeAfterSeconds, firstKeyId }: RequestedTerms,
+  ): IssuedFields['ephemeral'] {
+    if (removeAfterSeconds === undefined) return undefined;
+    const known = this.#view.store.findCertificate(host.name, host.publicKey);
+    if (known !== null) return known.ephemeral;
+    const next = this.lastSerial && { ...this.lastSerial, number: this.lastSerial.number + 1 };
+    // Only a stolen admin voids serials that have not been issued yet.
+    this.lastSerial =
+      next === null || this.#view.store.deniedSerials.has(next)
+        ? { series: this.#deps.random.bytes(SERIES_BYTES).toHex(), number: 0 }
+        : next;
+    return { serial: this.lastSerial, removeAfterSeconds, firstKeyId };
   }
 
   revoke(
