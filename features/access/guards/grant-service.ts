@@ -73,17 +73,10 @@ export class GrantService {
   readonly #refusals = new Map<PeerName, { address: Ip; count: number; atMs: number }>();
 
   constructor(context: GrantsContext, authority: PolicyAuthority) {
-    const { names, sleeve, env, facts, localPeer } = context;
+    const { names, sleeve, env, facts } = context;
     this.#context = context;
     this.#authority = authority;
-    const guarded = names && new GuardedNames(context, authority.members, names);
-    this.#names = guarded;
-    if (names?.table.guard && guarded) {
-      // This host's own names keep working here, so that its rules still protect them.
-      names.table.guard.lacksGrant.value = (entry) =>
-        entry.origin !== localPeer && guarded.lacksGrant(entry);
-      facts.reservedNames.provide(() => guarded.listReserved());
-    }
+    this.#names = names && new GuardedNames(context, authority.members, names);
     sleeve.onAddressRefused = (host, address) => {
       const atMs = env.clock.nowMs();
       const last = this.#refusals.get(host);

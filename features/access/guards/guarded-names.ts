@@ -101,6 +101,20 @@ export class GuardedNames {
     this.guarded = new Memory<Guarded>({ ruleNames: new Set(), withheld: [], addresses }, (last) =>
       members.grants.byWorker.size === 0 ? last : this.#nextGuarded(last),
     );
+    const { guard } = names.table;
+    if (guard === null) return;
+    // This host's own names keep working here, so that its rules still protect them.
+    guard.lacksGrant.value = (entry) =>
+      entry.origin !== context.localPeer && this.lacksGrant(entry);
+    context.facts.reservedNames.provide(() => {
+      const { ruleNames, withheld } = this.guarded.value;
+      const reserved = new Set(ruleNames);
+      for (const { name } of withheld) reserved.add(name);
+      for (const admin of this.#admins.value)
+        for (const { hostname } of this.#listLiveEntries(admin))
+          reserved.add(this.#nameOf(hostname));
+      return reserved;
+    });
   }
 
   /** Returns whether a record's host lacks the grant that its name needs. */
@@ -129,17 +143,6 @@ export class GuardedNames {
           this.#members.grants.has(entry.origin, networkSubject(network)),
       )
     );
-  }
-
-  /** Lists the names that a worker's record cannot have without a grant, except as a replica. */
-  listReserved(): Set<string> {
-    const { ruleNames, withheld } = this.guarded.value;
-    const entries = [...this.#admins.value].flatMap((admin) => this.#listLiveEntries(admin));
-    return new Set([
-      ...ruleNames,
-      ...withheld.map(({ name }) => name),
-      ...entries.map(({ hostname }) => this.#nameOf(hostname)),
-    ]);
   }
 
   /** Lists the live records of these hosts that lack a grant. */

@@ -4,9 +4,15 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { DockerContext } from '../../../../features/docker/context.ts';
 import { DockerLeases } from '../../../../features/docker/leases.ts';
+import {
+  decodeNetworkRecord,
+  encodeNetworkEntries,
+} from '../../../../features/docker/network-entry.ts';
 import { NetworkCoordinator } from '../../../../features/docker/networks/network-coordinator.ts';
 import { FeatureFacts } from '../../../../features/facts.ts';
-import { parseCidr } from '../../../../lib/core/ip.ts';
+import { OwnedFact } from '../../../../lib/core/facts.ts';
+import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
+import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { fake } from '../../../support/context.ts';
 import { testEnv } from '../../../support/env.ts';
 import { IDLE_RECONCILER } from '../../../support/fakes/nftables.ts';
@@ -91,5 +97,47 @@ test("only a network's first and last containers change the claims", async () =>
   assert.deepEqual(dockerClaims.value, claims.slice(1));
   env.scheduler.catchUp();
   assert.equal(publications, 1);
+  await context.scope.stop();
+});
+
+test("a worker's alias on the open network needs a grant while the name is reserved", async () => {
+  let receive = (_host: PeerName, _records: never[]): void => {};
+  const context = dockerContext({
+    leases: { list: () => [] },
+    networks: { list: () => [] },
+    host: { reconciler: IDLE_RECONCILER, bootProtector: { register: () => () => {} } },
+    hostDeps: { ipv6Mapping: { range: null } },
+    names: { domain: 'weave.local.', server: { avoid: () => {} } },
+    members: { grants: { mayRun: () => false }, hostNames: { nameOf: () => 'server' } },
+    mesh: {
+      admitsLegacyPeers: () => false,
+      records: {
+        subscribe: (_type: unknown, subscriber: unknown) => {
+          receive = (subscriber as { onRecords: typeof receive }).onRecords;
+        },
+        recordsFrom: () => [],
+      },
+    },
+  });
+  const reserved = new OwnedFact(new Set<string>());
+  context.facts.reservedNames.provide(() => reserved.value);
+  const { directory } = new NetworkCoordinator(context);
+  const names = ['db', 'server', 'blog'];
+  const [subnet, address] = [parseCidr('10.32.0.0/12'), parseIp('10.32.0.7')];
+  const entry = {
+    network: 'weave',
+    kind: 'open',
+    subnet,
+    address,
+    containerId: 'c',
+    names,
+  } as const;
+  receive(2 as PeerName, encodeNetworkEntries([entry]).map(decodeNetworkRecord) as never[]);
+  const resolving = (): string[] =>
+    names.filter((name) => directory.findByName('weave', name).length > 0);
+  assert.deepEqual(resolving(), names);
+  // A host needs no grant for its own name.
+  reserved.value = new Set(['db', 'server']);
+  assert.deepEqual(resolving(), ['server', 'blog']);
   await context.scope.stop();
 });
