@@ -165,7 +165,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   // Every feature has started its tables by now.
   await oldRouter?.release(() => host.reconciler.flushGuard.isInEffect);
   guardWhileStopped(context, () => !context.linger.isHandingOver && lifecycle.phase === 'ready');
-  startRenumbering(context, { cni });
+  startRenumbering({ ...context, cni });
   const systemd = new SystemdNotifier(context, dataPlane.sleeve);
   systemd.notifyReady(`peer ${formatPeerName(localPeer)}`);
   await peers.initialDialsStarted;

@@ -35,25 +35,22 @@ const NEXT_LIMIT_MS = 1_000;
 const SHOWN_MS = 10 * 60_000;
 const MAX_SHOWN = 20;
 
-/** The features that renumber their own workloads. */
-interface WorkloadOwners {
+interface RenumberingContext extends FeatureContext {
   readonly cni: { discardAttachment(ident: string): Promise<void> };
 }
 
 /** Starts renumbering. Call this after the Docker and CNI services have started. */
-export function startRenumbering(context: FeatureContext, owners: WorkloadOwners): void {
-  void context.ipam?.startRenumbering(new WorkloadRenumberer(context, owners));
+export function startRenumbering(context: RenumberingContext): void {
+  void context.ipam?.startRenumbering(new WorkloadRenumberer(context));
 }
 
 export class WorkloadRenumberer implements Renumberer {
-  readonly #owners: WorkloadOwners;
-  readonly #context: FeatureContext;
+  readonly #context: RenumberingContext;
   /** The most recent renumberings. Holds at most MAX_SHOWN entries. */
   #history: { readonly text: string; readonly atMs: number }[] = [];
   #timeoutMs = LIMIT_MS;
 
-  constructor(context: FeatureContext, owners: WorkloadOwners) {
-    this.#owners = owners;
+  constructor(context: RenumberingContext) {
     this.#context = context;
     context.env.health.watch(() => {
       const list = this.recentlyRenumbered.join(', ');
@@ -185,7 +182,7 @@ export class WorkloadRenumberer implements Renumberer {
   }
 
   async #discardPod(ident: string, cidr: string): Promise<void> {
-    await this.#owners.cni.discardAttachment(ident);
+    await this.#context.cni.discardAttachment(ident);
     this.#record(`pod ${ident.split(':')[2]?.slice(0, 12)}`, cidr, null);
   }
 

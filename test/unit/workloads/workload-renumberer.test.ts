@@ -87,7 +87,8 @@ async function replace(given: Case) {
     names: { copyNames: (before, after) => note(`follow ${before} ${after}`) },
     env: testEnv({ clock: { nowMs: () => 0, wallMs: () => 0 } }),
   });
-  const renumbering = new WorkloadRenumberer(context, {
+  const renumbering = new WorkloadRenumberer({
+    ...context,
     cni: { discardAttachment: async (ident) => note(`discard ${ident}`) },
   });
   const { ident, count = 1 } = given;
