@@ -1,6 +1,6 @@
 /**
  * Where the features meet. Each fact is plain data, has one writer, and has a value that holds
- * while its writer does not run. No feature calls another.
+ * while its writer does not run. README.md lists the few requests that are not facts.
  */
 import type { RoutedNetwork } from '../host/filter/filter-rule.ts';
 import { ProvidedFact } from '../lib/core/facts.ts';
@@ -132,7 +132,7 @@ export class FeatureFacts {
   readonly nodeNames = new ProvidedFact<ReadonlyMap<string, string>>(new Map());
 
   // Written by access.
-  /** The DNS names without the domain that are in a rule or an admin's, and so need a grant. */
+  /** The DNS names, without the domain, that need a grant because a rule or an admin uses them. */
   readonly reservedNames = new ProvidedFact<ReadonlySet<string>>(new Set());
   /** The keys are the publications' texts. A publication without an entry is open. */
   readonly publishedPortRules = new ProvidedFact<ReadonlyMap<string, PublishedPortRules>>(
