@@ -36,7 +36,7 @@ export function listHostInterfaceAddresses(): readonly LocalAddress[] {
 }
 
 function readAddresses(): readonly LocalAddress[] {
-  const { links, addresses } = ownHostMonitor.interfaces();
+  const { links, addresses } = ownHostMonitor.interfaces('announced');
   const byIndex = new Map(links.map((link) => [link.index, link]));
   return addresses.flatMap(({ interfaceIndex, address, prefixLength, isGlobal }) => {
     const link = byIndex.get(interfaceIndex);

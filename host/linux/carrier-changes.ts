@@ -15,7 +15,7 @@ export interface PortHistory {
 export const readPortHistories = (
   monitor: Pick<HostMonitor, 'interfaces'>,
 ): ReadonlyMap<string, PortHistory> =>
-  new Map(monitor.interfaces().links.map((link) => [link.name, link]));
+  new Map(monitor.interfaces('announced').links.map((link) => [link.name, link]));
 
 /**
  * Returns whether a veth has come up more than once. Its creation and its first carrier count as

@@ -10,7 +10,7 @@ import type { Family, Ip } from '../../lib/core/ip.ts';
 import { MAX_BRIDGE_PORTS } from '../../lib/core/limits.ts';
 import type { Mac } from '../../lib/core/mac.ts';
 import { Errno } from '../../lib/sys/libc.ts';
-import type { HostInterfaces } from '../../lib/sys/netlink/host-monitor.ts';
+import type { HostInterfaces, InterfaceView } from '../../lib/sys/netlink/host-monitor.ts';
 import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
 import { type RouteLookupPorts, RT_TABLE_MAIN } from '../../lib/sys/netlink/route-messages.ts';
 import {
@@ -208,12 +208,9 @@ function setAliasOrDelete(netlink: RouteNetlink, index: number, alias: string): 
 
 type NameOf = (index: number) => string | null;
 
-/**
- * Returns all interfaces in the namespace.
- * @param topic `paths` if the caller ignores workloads' ports, and need not run again for them.
- */
-export function readLinks(netns: NetnsHandle, topic?: 'paths'): LinkState[] {
-  return [...linkStates.getOrInsertComputed(monitorOf(netns).interfaces(topic), toLinkStates)];
+/** Returns all interfaces in the namespace. */
+export function readLinks(netns: NetnsHandle, view?: InterfaceView): LinkState[] {
+  return [...linkStates.getOrInsertComputed(monitorOf(netns).interfaces(view), toLinkStates)];
 }
 
 /** Every plan reads the links after each change, and all of them share one conversion. */

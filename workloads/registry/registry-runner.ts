@@ -107,7 +107,7 @@ export class WorkloadRegistryRunner {
   /** The interface indexes of the bridge's ports. */
   readonly bridgePorts: Fact<readonly number[]> = derive(() => {
     const { config, hostDeps } = this.#context;
-    const links = hostDeps.ip.links(hostDeps.netns.host);
+    const links = hostDeps.ip.links(hostDeps.netns.host, 'announced');
     return links.filter(({ master }) => master === config.bridge).map(({ index }) => index);
   });
   readonly #context: InterfaceContext;
@@ -296,7 +296,8 @@ export class WorkloadRegistryRunner {
 
   /** Includes the ports that are not on the bridge, such as after another program deleted it. */
   #readInterfaces(): ReadonlySet<string> {
-    return new Set(this.#context.hostDeps.monitor.interfaces().links.map(({ name }) => name));
+    const { links } = this.#context.hostDeps.monitor.interfaces('announced');
+    return new Set(links.map(({ name }) => name));
   }
 
   #handleContainer(event: ContainerEvent): void {

@@ -28,6 +28,16 @@ import { type InterfaceAddress, type NetlinkLink, RouteNetlink } from './rtnetli
 export type HostTopic = (typeof TOPICS)[number];
 const TOPICS = ['interfaces', 'paths', 'sysctls', 'ruleset'] as const;
 
+/**
+ * How a caller reads the interfaces. By default, it depends on all of them, and each link for which
+ * the kernel may omit an event is read again. That takes a netlink request for each such link.
+ *
+ * - `paths`: it depends only on that topic, because it ignores workloads' ports.
+ * - `announced`: a link is read again only after an event. Indexes, names, masters and addresses
+ *   are still current, but carrier and the other settings of a link that is down may not be.
+ */
+export type InterfaceView = 'paths' | 'announced';
+
 export interface HostInterfaces {
   /** In the order of their indexes. */
   readonly links: readonly NetlinkLink[];
@@ -123,17 +133,21 @@ export class HostMonitor {
   /**
    * Returns the interfaces as they are now. Its cost barely depends on the number of workloads.
    * The result keeps its identity until an interface or an address changes.
-   * @param topic The changes on which the caller depends.
    * @throws {SysError} If a netlink request fails.
    */
-  interfaces(topic: 'interfaces' | 'paths' = 'interfaces'): HostInterfaces {
-    dependOn(this, topic);
+  interfaces(view?: InterfaceView): HostInterfaces {
+    dependOn(this, view === 'paths' ? view : 'interfaces');
     this.#readRouteEvents();
+    const stale = this.#staleLinks;
+    if (view !== 'announced')
+      for (const link of this.#links?.values() ?? []) if (!isAnnounced(link)) stale.add(link.index);
+    if (this.#links !== null && stale.size === 0 && this.#interfaces?.addresses === this.#addresses)
+      return this.#interfaces;
     using netlink = this.#enter(() => new RouteNetlink());
     const links = this.#refreshLinks(netlink);
     const addresses = this.#addresses ?? netlink.addresses();
     if (this.#sockets !== null) [this.#links, this.#addresses] = [links, addresses];
-    this.#staleLinks.clear();
+    stale.clear();
     if (this.#interfaces?.addresses !== addresses)
       this.#interfaces = {
         links: [...links.values()].sort((a, b) => a.index - b.index),
@@ -191,7 +205,6 @@ export class HostMonitor {
   #refreshLinks(netlink: RouteNetlink): Map<number, NetlinkLink> {
     const links = this.#links;
     const stale = this.#staleLinks;
-    for (const link of links?.values() ?? []) if (!isAnnounced(link)) stale.add(link.index);
     if (links === null || stale.size > MAX_SINGLE_READS) {
       this.#interfaces = null;
       return new Map(netlink.links().map((link) => [link.index, link]));

@@ -8,7 +8,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { test } from 'node:test';
 import { setTimeout as delay } from 'node:timers/promises';
 import { SysError } from '../../../../../lib/core/errors.ts';
-import { HostMonitor } from '../../../../../lib/sys/netlink/host-monitor.ts';
+import { type HostInterfaces, HostMonitor } from '../../../../../lib/sys/netlink/host-monitor.ts';
 import { RouteEvents } from '../../../../../lib/sys/netlink/route-events.ts';
 import { RouteNetlink } from '../../../../../lib/sys/netlink/rtnetlink.ts';
 import { withNetns } from '../../../../../lib/sys/netns.ts';
@@ -124,6 +124,11 @@ test('the interfaces are always those that the kernel would list', async (t) => 
   const steps = [
     [netns, 'link add br0 type bridge'],
     [netns, 'link set br0 alias unannounced'],
+    [netns, 'link add down0 type veth peer name down1'],
+    [netns, 'link set down0 master br0'],
+    [netns, 'link set down0 name down2'],
+    [netns, 'link set down2 nomaster'],
+    [netns, 'link del down2'],
     [netns, pair(0)],
     [pod, 'link set e0 up'],
     [netns, 'link set v0 master br0'],
@@ -135,6 +140,10 @@ test('the interfaces are always those that the kernel would list', async (t) => 
   ] as const;
   for (const [where, step] of steps) {
     where.ip(...step.split(' '));
+    const identify = ({ links }: HostInterfaces) =>
+      links.map(({ index, name, masterIndex }) => [index, name, masterIndex]);
+    const announced = monitor.interfaces('announced');
+    assert.deepEqual(identify(announced), identify(uncached.interfaces()), step);
     assert.deepEqual(monitor.interfaces().links, uncached.interfaces().links, step);
     const [cached, listed] = [monitor, uncached].map((each) =>
       each.interfaces().addresses.filter(({ isGlobal }) => isGlobal),
@@ -142,6 +151,10 @@ test('the interfaces are always those that the kernel would list', async (t) => 
     assert.deepEqual(cached, listed, step);
   }
   assert.equal(monitor.interfaces(), monitor.interfaces());
+  const findLink = t.mock.method(RouteNetlink.prototype, 'findLink');
+  monitor.interfaces('announced');
+  assert.equal(findLink.mock.callCount(), 0, 'no link is read without an event');
+  findLink.mock.restore();
   // More changes than the monitor reads one by one.
   for (let n = 1; n <= 70; n++) netns.ip(...pair(n).split(' '));
   assert.deepEqual(monitor.interfaces().links, uncached.interfaces().links);
