@@ -153,7 +153,7 @@ export class PortSecurity {
   /** Describes the bridge, and forgets each port whose interface is gone, and not just detached. */
   #readInterfaces(): void {
     const { config, ip, netns } = this.#context;
-    const links = ip.links(netns.host);
+    const links = ip.links(netns.host, 'announced');
     const bridge = links.find(({ name }) => name === config.bridge);
     if (bridge !== undefined) this.#bridge.value = describeBridge(bridge, links);
     const present = new Set(links.map(({ name }) => name).filter(isWorkloadBridgePort));
@@ -198,6 +198,9 @@ export class PortSecurity {
   ): Promise<void> {
     const { portSecurity, expectNpc } = this.#context.config;
     if (!portSecurity) return;
+    // A first transaction that is in progress lacks this port. Its table would learn the pod as an
+    // ordinary workload, which may then use any source address for five minutes.
+    if (!this.#isInstalled.value) await this.#settle();
     const isInstalled = this.#isInstalled.value;
     const known = this.#ports.get(port.name);
     const isSame = known !== undefined && known.pod === port.pod && known.mac === port.mac;
@@ -207,7 +210,7 @@ export class PortSecurity {
     this.#publish();
     // The pod must not start without its rules, unless the kernel has never accepted the table.
     // `weave status` shows a fault in that case.
-    if (isInstalled) await this.#plan?.settle();
+    if (isInstalled) await this.#plan?.settleAnnounced();
   }
 
   /** Removes a pod's port. Call this after the interface has been deleted. Idempotent. */
@@ -279,7 +282,7 @@ export class PortSecurity {
       this.#openWaiters.delete(name);
     }
     const isOpen = this.#ports.get(name)?.isClosed === false;
-    await this.#plan?.settle();
+    await this.#plan?.settleAnnounced();
     return isOpen;
   }
 
@@ -312,7 +315,7 @@ export class PortSecurity {
 
   /** Applies the rules. A failure is retried, and reported as a fault and by the barrier. */
   async #settle(): Promise<void> {
-    await this.#plan?.settle().catch(() => {});
+    await this.#plan?.settleAnnounced().catch(() => {});
   }
 
   /**
@@ -373,11 +376,7 @@ export class PortSecurity {
   report(): PortSecurityReport {
     const dropped = (set: string, reason: DropReason) =>
       [...(this.#listSetElements((list) => decodePacketCountsByPort(list(set))) ?? [])].map(
-        ([port, frames]) => ({
-          port,
-          reason,
-          frames,
-        }),
+        ([port, frames]) => ({ port, reason, frames }),
       );
     return {
       pods: this.#ports.size,

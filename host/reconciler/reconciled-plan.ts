@@ -136,6 +136,14 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
    */
   settle(): Promise<void> {
     this.#deps.monitor.announceChanges();
+    return this.settleAnnounced();
+  }
+
+  /**
+   * Like `settle`, but lets the host's latest changes wait for the end of their burst. Announcing
+   * them would run every reader of the interfaces, and so delay each step of a pod's start.
+   */
+  settleAnnounced(): Promise<void> {
     return this.#follower.settle();
   }
 

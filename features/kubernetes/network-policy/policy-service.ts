@@ -349,7 +349,7 @@ export class PolicyService {
   async admitPod(portName: string): Promise<string | null> {
     // Skip the pauses. A failure is retried, and is the reason if the port stays closed.
     this.#portFollower?.catchUp();
-    this.#plan?.settle().catch(() => {});
+    this.#plan?.settleAnnounced().catch(() => {});
     if (await this.#context.host.portSecurity.waitUntilOpen(portName, ADMISSION_TIMEOUT_MS)) {
       this.#refusals = null;
       return null;

@@ -243,6 +243,27 @@ test('an unexpected nftables error is reported instead of causing a fallback to 
   const security = await fixture.start(refusing(/./, error));
   assert.equal(problemLines(fixture.health).length, 1);
   assert.equal(security.ports(), null);
+  await assert.doesNotReject(security.add(FIRST), 'pods start on a kernel without bridge tables');
+});
+
+test('a pod waits for its rules if the first accepted transaction is already in progress', async (t) => {
+  const fixture = createFixture(t);
+  if (fixture === null) return;
+  const [retry, release] = [Promise.withResolvers<void>(), Promise.withResolvers<void>()];
+  let attempts = 0;
+  const security = await fixture.start({
+    apply: async (netns, script) => {
+      if (++attempts === 1) throw new WeaveError('nft-failed', 'nft: out of memory');
+      retry.resolve();
+      await release.promise;
+      await nftTool.apply(netns, script);
+    },
+  });
+  await retry.promise;
+  const inKernel = security.add(FIRST).then(() => security.addressesByPort().get(FIRST.name));
+  release.resolve();
+  assert.deepEqual(await inKernel, FIRST.addresses);
+  assert.deepEqual(security.ports(), [{ ...FIRST, isClosed: true }]);
 });
 
 test("a pod's dropped sources are listed, and its further ranges survive a restart until they are withdrawn", async (t) => {
