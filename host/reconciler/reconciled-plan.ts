@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { errorText, WeaveError } from '../../lib/core/errors.ts';
 import { derive, type Fact, OwnedFact, untracked } from '../../lib/core/facts.ts';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.ts';
+import { hasPassed } from '../../lib/core/io/deadlines.ts';
 import { Follower } from '../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
@@ -34,6 +35,8 @@ export interface ReconcilerDeps extends TableWriterDeps {
  * neighbour can delay the facts (mesh/gossip/catch-up-tracker.ts).
  */
 const SYNC_TIMEOUT_MS = 25_000;
+/** The kernel announces no change to most sysctls, such as `accept_local` and `src_valid_mark`. */
+const SYSCTL_RECHECK_MS = 60_000;
 
 export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
   readonly medium = 'firewall';
@@ -216,6 +219,8 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
       if (!plan && needsRepair) await this.#tables.restore(plan === null);
     }
     if (plan?.routing) this.#deps.monitor.changeCount('paths');
+    const { clock } = this.#deps.env;
+    if (plan?.sysctls?.length) hasPassed(clock, clock.nowMs() + SYSCTL_RECHECK_MS);
     if (plan?.isProvisional && this.#tables.hasInheritedTables.value) {
       this.#wait ??= Promise.withResolvers();
       return null;

@@ -5,6 +5,7 @@ import { setTimeout as delay, setImmediate as nextTurn } from 'node:timers/promi
 import { TABLES } from '../../../host/firewall/layout.ts';
 import type { KernelPlan, Planner } from '../../../host/reconciler/kernel-plan.ts';
 import { Reconciler } from '../../../host/reconciler/reconciler.ts';
+import { systemClock } from '../../../lib/core/clock.ts';
 import { derive, OwnedFact } from '../../../lib/core/facts.ts';
 import { runAndCommit } from '../../../lib/core/io/commit-barrier.ts';
 import { testContext } from '../../support/context.ts';
@@ -14,8 +15,12 @@ import { problemLines } from '../../support/problems.ts';
 import { waitFor } from '../../support/wait.ts';
 
 /** Adds a planner that drops the port `port`. `kernel.scripts` are the accepted transactions. */
-function setUp(t: TestContext, overrides: Partial<Planner<KernelPlan>> = {}, hasTables = false) {
-  const env = testEnv();
+function setUp(
+  t: TestContext,
+  overrides: Partial<Planner<KernelPlan>> = {},
+  hasTables = false,
+  env = testEnv(),
+) {
   const kernel = {
     scripts: [] as string[],
     /** Each transaction is rejected with the result, unless that is empty. */
@@ -23,6 +28,7 @@ function setUp(t: TestContext, overrides: Partial<Planner<KernelPlan>> = {}, has
     fingerprint: (): string => kernel.content,
     content: hasTables ? 'inherited' : '',
     touch: () => {},
+    sysctls: new Map<string, string>(),
   };
   const port = new OwnedFact(1);
   const isProvisional = new OwnedFact(hasTables);
@@ -43,6 +49,12 @@ function setUp(t: TestContext, overrides: Partial<Planner<KernelPlan>> = {}, has
   const routes = { check: () => {} };
   const reconciler = new Reconciler({
     ...deps,
+    sysctl: {
+      ...deps.sysctl,
+      writeAll(_netns, settings) {
+        for (const [key, value] of settings) kernel.sysctls.set(key, value);
+      },
+    },
     routes,
     bootProtector: { register: () => () => {} },
   });
@@ -99,6 +111,20 @@ test('a change reaches the kernel although no caller waits for it', async (t) =>
   await plan.commit();
   port.value = 2;
   await waitFor('the second plan', 5000, () => written().includes('only 2'));
+});
+
+test('a sysctl that changes without an event is repaired within a minute', async (t) => {
+  t.mock.timers.enable({ apis: ['setTimeout', 'Date'] });
+  const env = testEnv({ clock: { ...systemClock, nowMs: () => Date.now() } });
+  const key = 'net/ipv4/conf/weave/src_valid_mark';
+  const { kernel, plan } = setUp(t, { plan: () => ({ sysctls: [[key, '1']] }) }, false, env);
+  await plan.commit();
+  for (let minute = 1; minute <= 2; minute++) {
+    kernel.sysctls.set(key, '0');
+    t.mock.timers.tick(60_000);
+    await plan.settle();
+    assert.equal(kernel.sysctls.get(key), '1');
+  }
 });
 
 test('a paced plan runs late and seldom, and no request waits for it', async (t) => {
