@@ -89,6 +89,7 @@ import { Topology, type TopologyEvent } from './topology/topology.ts';
 import type { DataCipher } from './transport/overlay-transport.ts';
 import { TCP_FALLBACK_FEATURE_KEY } from './transport/tcp-fallback-queues.ts';
 import {
+  type DataPath,
   type TransportPeerEvent,
   TransportSelector,
   type TransportSelectorAction,
@@ -437,6 +438,14 @@ export class Mesh {
   /** Returns true if frames for the peer take a link of their own, rather than a relay. */
   sendsDirectlyTo(peer: PeerName): boolean {
     return this.nextHops.get(peer) === peer || this.#relayedPeers.shortcuts.has(peer);
+  }
+
+  /** Returns the path that frames for a peer take now. A relayed path is known by its first hop. */
+  pathTo(peer: PeerName): DataPath {
+    const session = this.#sessionTable.byPeer(peer);
+    const link = session === undefined ? null : this.#transports.pathOf(session.connId);
+    if (link !== null && this.sendsDirectlyTo(peer)) return link;
+    return { name: `via ${this.nextHops.get(peer)}`, version: '', isFallback: link !== null };
   }
 
   /**

@@ -92,6 +92,16 @@ export interface SelectedTransport {
   readonly attributes: TransportAttributes;
 }
 
+/** The way that frames take to a peer, as far as this host can see it. */
+export interface DataPath {
+  /** An identifier that is the same whenever traffic returns to this path. */
+  readonly name: string;
+  /** A value that changes whenever traffic may have left the path, however briefly. */
+  readonly version: string;
+  /** Whether traffic will leave this path as soon as a better one works. */
+  readonly isFallback: boolean;
+}
+
 /**
  * The burst size of the per-peer rate limit on transport control messages. The limit stops a peer
  * from filling the data plane thread's queue. After a burst, one message is allowed every 10 ms.
@@ -101,6 +111,7 @@ export const OVERLAY_CONTROL_MESSAGE_BURST = 256;
 const CONTROL_INTERVAL_MS = 10;
 /** Maximum size of a transport control message. The longest valid message is 66 bytes. */
 export const MAX_OVERLAY_CONTROL_MESSAGE_BYTES = 1024;
+const PATH_EVENTS = new Set<TransportEvent['type']>(['established', 'held', 'failed', 'moved']);
 
 interface TransportCandidate {
   readonly transport: OverlayTransport;
@@ -114,6 +125,8 @@ interface TransportCandidate {
   attributes: TransportAttributes;
   /** Whether the transport has not yet acknowledged the key passed to `renewKey`. */
   awaitsKey: boolean;
+  /** Whether the transport's datagrams travelled over TCP when it was last established. */
+  isOverTcp: boolean;
 }
 
 interface ConnectionTransports {
@@ -137,6 +150,8 @@ interface ConnectionTransports {
   haveAllFailed: boolean;
   /** The name of the most recently used overlay transport, or null if none has been used. */
   lastUsedTransport: string | null;
+  /** The number of times that a transport has come up, gone down or changed its endpoint. */
+  pathChanges: number;
 }
 
 /**
@@ -217,6 +232,7 @@ export class TransportSelector {
         error: '',
         attributes: {},
         awaitsKey: false,
+        isOverTcp: false,
       }),
     );
     const { connId } = peering;
@@ -233,6 +249,7 @@ export class TransportSelector {
       udpFault: undefined,
       haveAllFailed: false,
       lastUsedTransport: null,
+      pathChanges: 0,
     });
     for (const { transport: overlay } of candidates) {
       // Each overlay transport gets its own copy of the key, because transports wipe their key when
@@ -396,6 +413,21 @@ export class TransportSelector {
     };
   }
 
+  /** Describes the transports that carry a connection's frames. Returns null if it is unknown. */
+  pathOf(connId: number): DataPath | null {
+    const connection = this.#connections.get(connId);
+    if (connection === undefined) return null;
+    const live = connection.candidates.filter(({ state }) => state !== 'failed');
+    return {
+      name: live
+        .filter(({ state }) => state === 'established')
+        .map(({ transport, isOverTcp }) => `${transport.name}${isOverTcp ? ' over TCP' : ''}`)
+        .join(', '),
+      version: `${connId}/${connection.pathChanges}`,
+      isFallback: live.some(({ state, isOverTcp }) => state !== 'established' || isOverTcp),
+    };
+  }
+
   #handleEvent(overlay: OverlayTransport, event: TransportEvent): void {
     if (!('connId' in event)) {
       this.#actions.push(event);
@@ -406,6 +438,7 @@ export class TransportSelector {
     const candidate = connection?.candidates[index];
     // Events from the data plane thread may still arrive after the connection has closed.
     if (connection === undefined || candidate === undefined || candidate.state === 'failed') return;
+    if (PATH_EVENTS.has(event.type)) connection.pathChanges += 1;
     switch (event.type) {
       case 'established':
         this.#markEstablished(connection, candidate, event.udpFault);
@@ -491,6 +524,7 @@ export class TransportSelector {
     udpFault?: string,
   ): void {
     candidate.state = 'established';
+    candidate.isOverTcp = udpFault !== undefined;
     if (candidate.transport.isPartial === true) return;
     if (!connection.isEstablished) this.counters['overlay-established']++;
     else if (udpFault === connection.udpFault) return;

@@ -8,6 +8,10 @@
  * A check passes once every probe has arrived in both directions. It fails if some are missing
  * after FAIL_MS of rounds that the peer has answered, so a stalled router causes no failure. Each
  * host reports only what its own check has found.
+ *
+ * A check counts for one path. A path that loses frames but not heartbeats is left and resumed
+ * about once a second, and the probes would pass in between. So a check pauses while traffic takes
+ * a new fallback, and starts again if that lasts, or if its probes may have taken another path.
  * Source: spec/protocol.md 6.4.
  */
 import { MAX_DELIVERY_CHECKS } from '../../lib/api/probe-endpoints.ts';
@@ -17,6 +21,7 @@ import type { PeerName } from '../../lib/core/peer-name.ts';
 import { type Random, randomIntBelow } from '../../lib/core/random.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../mesh/transport/overlay-transport.ts';
+import type { DataPath } from '../../mesh/transport/transport-selector.ts';
 import {
   ARP_PROBE,
   type Bridge,
@@ -42,7 +47,12 @@ const SUSPECT_MS = 1_500;
 const FAIL_MS = 8_000;
 const REPLY_TIMEOUT_MS = 1_000;
 const MAX_UNANSWERED = 3;
-/** The time within which a check ends on the slowest path whose replies are not late. */
+/** How long a fallback must last before it is checked, and how often a paused check looks again. */
+const FALLBACK_MS = { min: 1_500, poll: 100 };
+/**
+ * The time within which a check ends on the slowest path whose replies are not late. After this
+ * time, a change of path ends a check without a result.
+ */
 export const MAX_CHECK_MS = (FAIL_MS / MAX_ROUND_MS + 1) * (REPLY_TIMEOUT_MS + PAUSE_MS.max);
 /** The limit on each host's requests. */
 const REQUEST_RATE = { capacity: 128, refillMs: 20 } as const;
@@ -65,6 +75,7 @@ export interface DeliveryCheckerDeps {
   readonly receive: () => Iterable<readonly [probe: CapturedProbe, isAtPort: boolean]>;
   readonly sendFrame: (frame: Uint8Array) => void;
   readonly sendMessage: (peer: PeerName, payload: Uint8Array) => void;
+  readonly pathTo: (peer: PeerName) => DataPath;
   readonly testPath: (peer: PeerName) => void;
   /** Moves the traffic for a host to the next path, if there is one. */
   readonly suspendPath: (peer: PeerName, durationMs: number) => void;
@@ -74,6 +85,10 @@ export interface DeliveryCheckerDeps {
 
 interface RunningCheck {
   readonly exchange: ProbeExchange;
+  /** The path that is being tested, or null if the check began on a new fallback. */
+  readonly path: DataPath | null;
+  /** The time at which the check began, before any restart. */
+  readonly startedMs: number;
   /** The duration of the answered rounds. */
   waitedMs: number;
   roundStartedMs: number;
@@ -88,6 +103,10 @@ class PeerState {
   activeUntilMs = -Infinity;
   /** The time at which a check last passed or failed. */
   judgedMs = -Infinity;
+  /** The name of the path on which a check last passed or failed. */
+  judgedPath: string | null = null;
+  /** The path as it was last seen, and the time at which it was first seen in that version. */
+  seen: { readonly path: DataPath; readonly sinceMs: number } | null = null;
   failure: DeliveryFailure | null = null;
   suspendMs = SUSPEND_MS.first / 2;
   /** The number of probes that were sent since the kernel last reported traffic. */
@@ -122,10 +141,12 @@ export class DeliveryChecker {
     return this.#peers.get(peer)?.failure ?? null;
   }
 
-  /** Returns whether delivery to a host is failing, or has been confirmed since the given time. */
+  /** Returns whether delivery to a host is failing, or was confirmed on its path since then. */
   isChecked(peer: PeerName, sinceMs: number): boolean {
     const state = this.#peers.get(peer);
-    return state !== undefined && (state.failure !== null || state.judgedMs >= sinceMs);
+    if (state === undefined) return false;
+    if (state.failure !== null) return true;
+    return state.judgedMs >= sinceMs && state.judgedPath === this.#deps.pathTo(peer).name;
   }
 
   /** Starts checks of up to MAX_DELIVERY_CHECKS hosts, least recently checked first. */
@@ -219,20 +240,66 @@ export class DeliveryChecker {
   }
 
   /** Returns false if the check cannot run now. */
-  #start(peer: PeerName, state: PeerState, nowMs: number): boolean {
+  #start(peer: PeerName, state: PeerState, nowMs: number, startedMs = nowMs): boolean {
     const { openBridge, random, wanted } = this.#deps;
     const bridge = this.#listRunning().length < MAX_DELIVERY_CHECKS ? openBridge() : null;
     if (bridge === null) return false;
     const createId = (): number => randomIntBelow(random, 2 ** 32);
     const plan = { arpId: createId(), tcpId: createId(), wanted: wanted() };
     const exchange = new ProbeExchange(plan, bridge);
-    state.check = { exchange, waitedMs: 0, roundStartedMs: nowMs, unanswered: 0 };
+    const { path, isTestable } = this.#observePath(peer, state, nowMs);
+    state.check = {
+      exchange,
+      path: isTestable ? path : null,
+      startedMs,
+      waitedMs: 0,
+      roundStartedMs: nowMs,
+      unanswered: 0,
+    };
     this.#listen(nowMs);
     this.#request(peer, state, state.check, nowMs);
     return true;
   }
 
+  /** Replaces the running check, because the probes that have arrived say nothing of this path. */
+  #restart(peer: PeerName, state: PeerState, { startedMs }: RunningCheck, nowMs: number): void {
+    this.#scheduleNext(state, nowMs);
+    if (nowMs - startedMs < MAX_CHECK_MS && this.#start(peer, state, nowMs, startedMs)) return;
+    this.#listen(nowMs);
+  }
+
+  /** Returns the current path to a host, and whether it is likely to outlast a check. */
+  #observePath(
+    peer: PeerName,
+    state: PeerState,
+    nowMs: number,
+  ): { path: DataPath; isTestable: boolean } {
+    const path = this.#deps.pathTo(peer);
+    if (state.seen?.path.name !== path.name || state.seen.path.version !== path.version)
+      state.seen = { path, sinceMs: nowMs };
+    return { path, isTestable: !path.isFallback || nowMs - state.seen.sinceMs >= FALLBACK_MS.min };
+  }
+
+  /** Returns the check's path if traffic takes it now. Otherwise, pauses or restarts the check. */
+  #followPath(
+    peer: PeerName,
+    state: PeerState,
+    check: RunningCheck,
+    nowMs: number,
+  ): DataPath | null {
+    const { path, isTestable } = this.#observePath(peer, state, nowMs);
+    if (path.name === check.path?.name) return path;
+    if (isTestable || nowMs - check.startedMs >= MAX_CHECK_MS) {
+      this.#restart(peer, state, check, nowMs);
+    } else {
+      check.roundStartedMs = nowMs;
+      state.dueMs = nowMs + FALLBACK_MS.poll;
+    }
+    return null;
+  }
+
   #request(peer: PeerName, state: PeerState, check: RunningCheck, nowMs: number): void {
+    if (this.#followPath(peer, state, check, nowMs) === null) return;
     check.unanswered += 1;
     state.dueMs = nowMs + REPLY_TIMEOUT_MS;
     this.#receive();
@@ -269,10 +336,20 @@ export class DeliveryChecker {
     const { exchange } = check;
     exchange.peerMac = reply.mac;
     check.unanswered = 0;
+    const path = this.#followPath(peer, state, check, nowMs);
+    if (path === null) return;
     check.waitedMs += Math.min(nowMs - check.roundStartedMs, MAX_ROUND_MS);
     check.roundStartedMs = nowMs;
     this.#receive();
     const isDelivered = (exchange.missing | reply.missing) === 0;
+    // The other host may have sent its probes while traffic was briefly on another path.
+    if (isDelivered && path.version !== check.path?.version) {
+      this.#restart(peer, state, check, nowMs);
+      // Repeated restarts must still raise the suspicion. The other host then starts a check of its
+      // own, which knows the path of each of these probes.
+      if (state.check !== null) state.check.waitedMs = Math.min(check.waitedMs, SUSPECT_MS);
+      return;
+    }
     if (isDelivered || check.waitedMs >= FAIL_MS) {
       this.#judge(peer, state, isDelivered ? null : diagnose(exchange, reply), nowMs);
       return;
@@ -297,6 +374,7 @@ export class DeliveryChecker {
     const hasChanged = (failure === null) !== (state.failure === null);
     state.failure = failure;
     state.judgedMs = nowMs;
+    state.judgedPath = state.check?.path?.name ?? null;
     this.#scheduleNext(state, nowMs);
     this.#listen(nowMs);
     if (hasChanged) this.#deps.onChange(peer, failure);
@@ -304,6 +382,8 @@ export class DeliveryChecker {
     if (failure?.stage !== 'outbound' && failure?.stage !== 'inbound') return;
     if (hasChanged) state.suspendMs = Math.min(2 * state.suspendMs, SUSPEND_MS.max);
     this.#deps.suspendPath(peer, Math.max(state.suspendMs, SUSPEND_MS.first));
+    // The next check then need not wait for the fallback to last.
+    this.#observePath(peer, state, nowMs);
   }
 
   /** Ends the running check. A failure stands until a later check passes. */

@@ -23,7 +23,7 @@ const PROBES = { oneFlow: 0b11, allFlows: 0xff };
 export interface DeliveryCheck {
   /** Checks other hosts now, and resolves to those that remain unchecked. */
   check(): Promise<PeerName[]>;
-  /** Returns whether delivery to a host is failing, or has been confirmed since the given time. */
+  /** Returns whether delivery to a host is failing, or was confirmed on its path since then. */
   isChecked(peer: PeerName, sinceMs: number): boolean;
 }
 
@@ -71,6 +71,7 @@ export function startDeliveryCheck(
     receive: () => open?.sockets.receive() ?? [],
     sendFrame: (frame) => open?.sockets.send(frame),
     sendMessage: (peer, payload) => sender.unicast(peer, payload),
+    pathTo: (peer) => mesh.pathTo(peer),
     testPath: (peer) => mesh.probeLink(peer, clock.nowMs()),
     suspendPath: (peer, durationMs) => mesh.suspendPath(peer, durationMs, clock.nowMs()),
     onChange: (peer, failure) => {

@@ -154,8 +154,11 @@ e2e('faults at the bridge are reported at both ends, and others are avoided', []
 
 e2e("traffic leaves the kernel fast path if VXLAN's inner TCP is lost", [], async (lab) => {
   // On a narrow path, workloads' SYNs leave the kernel to be clamped. The probes must not.
-  const { h1, h2 } = await startHosts(lab, { args: ['--mtu=1376'] }, 'fastdp', 1400);
+  const { h1, h2, w1, w2 } = await startHosts(lab, { args: ['--mtu=1376'] }, 'fastdp', 1400);
   await assertDelivers(h1);
+  // While h2 sends frames and receives none, it keeps leaving VXLAN until the next heartbeat.
+  lab.nft(w1.netns, 'table ip deaf { chain c { type filter hook input priority 0; drop; }; }');
+  lab.start(w2.netns, ['ping', '-q', '-i', '0.1', '-w', '60', w1.address], { label: 'traffic' });
   addFilter(h2, 'ip', 'prerouting', 'udp dport 6784 @th,224,16 0x0800 @th,312,8 6 drop');
   const { stdout, stderr } = await h1.weave('status');
   // A periodic check of either host may move the traffic before the command has its result.

@@ -99,6 +99,37 @@ test('the transports that both peers support are indexed in the local order of p
   assert.deepEqual(findSharedTransports(['sleeve'], []), []);
 });
 
+test('a path keeps its name when traffic returns to it, but not its version', () => {
+  const { overlays, overlaySwitch } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
+  const [fastdp, sleeve] = overlays;
+  const events: [Recorder, TransportEvent][] = [
+    [sleeve, { type: 'established', connId: 7 }],
+    [fastdp, { type: 'established', connId: 7 }],
+    [fastdp, { type: 'held', connId: 7, reason: 'no reply' }],
+    [fastdp, { type: 'established', connId: 7 }],
+    [fastdp, { type: 'failed', connId: 7, code: 'kernel-path-lost', reason: 'no device' }],
+    [sleeve, { type: 'established', connId: 7, udpFault: 'blocked' }],
+  ];
+  const paths = events.map(([transport, event]) => {
+    transport.onEvent(event);
+    return overlaySwitch.pathOf(7);
+  });
+  assert.deepEqual(
+    paths.map((path) => [path?.name, path?.isFallback]),
+    [
+      ['sleeve', true],
+      ['fastdp, sleeve', false],
+      ['sleeve', true],
+      ['fastdp, sleeve', false],
+      ['sleeve', false],
+      ['sleeve over TCP', true],
+    ],
+  );
+  assert.equal(new Set(paths.map((path) => path?.version)).size, events.length);
+  sleeve.onEvent({ type: 'control', connId: 7, subTag: 3, data: Uint8Array.of(4, 0) });
+  assert.deepEqual([overlaySwitch.pathOf(7), overlaySwitch.pathOf(8)], [paths.at(-1), null]);
+});
+
 test('a control message is delivered to the transport with the given index', () => {
   const { overlays, overlaySwitch, poll } = setUp(['fastdp', 'sleeve'], ['fastdp', 'sleeve']);
   const [fastdp, sleeve] = overlays;

@@ -11,6 +11,7 @@ import { LIVENESS_ENDPOINT, MAX_DELIVERY_CHECKS } from '../../../../lib/api/prob
 import { DecodeError } from '../../../../lib/core/errors.ts';
 import type { PeerName } from '../../../../lib/core/peer-name.ts';
 import { PEER_ACTIVITY_REPORT_INTERVAL_MS } from '../../../../mesh/transport/overlay-transport.ts';
+import type { DataPath } from '../../../../mesh/transport/transport-selector.ts';
 import { DeliveryChecker, MAX_CHECK_MS } from '../../../../router/delivery/delivery-checker.ts';
 import {
   buildProbe,
@@ -23,6 +24,8 @@ const MTU = 1376;
 const A = 1 as PeerName;
 const B = 2 as PeerName;
 const ALL_FLOWS = 0xff;
+const FASTDP: DataPath = { name: 'fastdp', version: '0', isFallback: false };
+const SLEEVE: DataPath = { name: 'sleeve', version: '1', isFallback: true };
 
 /** The places at which a frame can be lost, in the order in which it passes them. */
 type Place = 'sending bridge' | 'path' | 'receiving bridge';
@@ -40,6 +43,8 @@ interface SimulatedHost {
   /** The router handles no input before this time. */
   stalledUntilMs: number;
   readonly suspensions: number[];
+  /** The path that was in use at each suspension. */
+  readonly suspendedPaths: string[];
   alarms: number;
 }
 
@@ -49,6 +54,8 @@ class Network {
   delayMs = 1;
   pathMtu = MTU;
   loses: Loss = () => false;
+  /** Returns the path that a host's frames take now. */
+  pathOf: (host: PeerName) => DataPath = () => FASTDP;
   readonly random: SeededRandom;
   readonly legacy = new Set<PeerName>();
   readonly frames: Buffer[] = [];
@@ -73,6 +80,7 @@ class Network {
       watchChanges: 0,
       stalledUntilMs: 0,
       suspensions: [],
+      suspendedPaths: [],
       alarms: 0,
       checker: new DeliveryChecker({
         random: this.random,
@@ -87,7 +95,11 @@ class Network {
         sendFrame: (frame) => this.#carry(name, Buffer.from(frame)),
         sendMessage: (peer, payload) => this.#send(name, peer, payload),
         testPath: () => {},
-        suspendPath: (_peer, durationMs) => host.suspensions.push(durationMs),
+        pathTo: () => this.pathOf(name),
+        suspendPath: (_peer, durationMs) => {
+          host.suspensions.push(durationMs);
+          host.suspendedPaths.push(this.pathOf(name).name);
+        },
         onChange: (_peer, failure) => {
           if (failure !== null) host.alarms += 1;
         },
@@ -263,6 +275,117 @@ test('a path that fails again is left for twice as long', () => {
   }
   assert.deepEqual(suspensions, [60_000, 120_000, 240_000]);
   assert.deepEqual(network.failures, [null, null]);
+});
+
+/**
+ * Moves the frames to sleeve at the end of each period, as VXLAN's liveness monitor does while
+ * heartbeats arrive and frames do not, and permanently once a host has suspended the path.
+ * @param lagMs How much later than B host A follows each move.
+ */
+function flap(network: Network, periodMs: number, awayMs: number, lagMs = 0): void {
+  network.pathOf = (host) => {
+    if (listSuspendedPaths(network).length > 0) return SLEEVE;
+    const atMs = Math.max(0, network.nowMs - (host === A ? lagMs : 0));
+    const path = atMs % periodMs < periodMs - awayMs ? FASTDP : SLEEVE;
+    return { ...path, version: `${Math.floor(atMs / periodMs)} ${path.name}` };
+  };
+}
+
+const listSuspendedPaths = (network: Network): string[] =>
+  [A, B].flatMap((name) => network.host(name).suspendedPaths);
+
+const loseTcpInVxlan =
+  (network: Network, sender: PeerName): Loss =>
+  (place, from, frame) =>
+    place === 'path' && from === sender && !isArp(frame) && network.pathOf(from).name === 'fastdp';
+
+for (const [direction, sender] of Object.entries({ outbound: A, inbound: B })) {
+  test(`a brief fallback does not hide a path that loses ${direction} TCP`, () => {
+    for (const [awayMs, delayMs] of [
+      [50, 1],
+      [300, 1],
+      [300, 100],
+    ] as const) {
+      for (let startMs = 0; startMs < 1_400; startMs += 175) {
+        const network = Object.assign(new Network(), { delayMs });
+        const { checker } = network.host(A);
+        const label = `away for ${awayMs} ms, delay ${delayMs} ms, start at ${startMs} ms`;
+        flap(network, 1_100 + awayMs, awayMs, delayMs);
+        network.loses = loseTcpInVxlan(network, sender);
+        network.run(startMs);
+        network.checkNow();
+        while (checker.isBusy) network.run(10);
+        assert.deepEqual(listSuspendedPaths(network), ['fastdp'], label);
+        assert.ok(checker.isChecked(B, 0) && network.nowMs - startMs < MAX_CHECK_MS, label);
+        network.run(15_000);
+        assert.deepEqual(listSuspendedPaths(network), ['fastdp'], label);
+        assert.deepEqual(network.failures, [null, null], label);
+      }
+    }
+  });
+}
+
+test('a path that delivers passes although traffic keeps leaving it briefly', () => {
+  for (let startMs = 0; startMs < 1_200; startMs += 7) {
+    const network = new Network();
+    flap(network, 1_200, 100);
+    network.run(startMs);
+    network.checkNow();
+    const { checker } = network.host(A);
+    while (checker.isBusy && network.nowMs - startMs < 1_000) network.run(1);
+    assert.ok(checker.isChecked(B, 0), `start at ${startMs} ms`);
+    assert.equal(network.alarms, 0);
+  }
+});
+
+test('the losses of one path do not fail the path that replaces it', () => {
+  for (let switchMs = 7_000; switchMs < 8_000; switchMs += 50) {
+    const network = new Network();
+    network.pathOf = () => (network.nowMs < switchMs ? FASTDP : SLEEVE);
+    network.loses = (place) => place === 'path' && network.nowMs < switchMs;
+    network.checkNow();
+    network.run(15_000);
+    assert.ok(network.host(A).checker.isChecked(B, 0));
+    assert.deepEqual([network.alarms, listSuspendedPaths(network)], [0, []], `${switchMs} ms`);
+  }
+});
+
+test('a brief fallback does not end a reported failure', () => {
+  const network = new Network();
+  network.loses = loseTcpInVxlan(network, A);
+  network.run(25_000, true);
+  network.pathOf = () => (network.nowMs % 1_400 < 1_100 ? FASTDP : SLEEVE);
+  network.run(30_000);
+  assert.deepEqual(network.failures[0], { frames: 'tcp', stage: 'outbound' });
+});
+
+test('a host counts as checked only while its frames take the path that passed', () => {
+  const network = new Network();
+  network.pathOf = () => SLEEVE;
+  network.checkNow();
+  network.run(2_000);
+  assert.ok(network.host(A).checker.isChecked(B, 0));
+  network.pathOf = () => FASTDP;
+  assert.ok(!network.host(A).checker.isChecked(B, 0));
+});
+
+test('a fallback that has already lasted is checked without a wait', () => {
+  const network = new Network();
+  network.pathOf = () => SLEEVE;
+  network.run(20_000, true);
+  network.checkNow();
+  network.run(40);
+  assert.ok(network.host(A).checker.isChecked(B, 20_000));
+});
+
+test('a check ends without a result if no path lasts', () => {
+  const network = new Network();
+  network.pathOf = () => ({ ...SLEEVE, version: `${Math.floor(network.nowMs / 500)}` });
+  network.checkNow();
+  network.run(MAX_CHECK_MS + 1_000);
+  const { checker } = network.host(A);
+  assert.ok(!checker.isBusy && !checker.isChecked(B, 0));
+  assert.equal(checker.nextTimeoutMs(), Infinity);
 });
 
 test('a narrow path raises no alarm, because the probes shrink to its MTU', () => {
