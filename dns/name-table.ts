@@ -356,7 +356,7 @@ export class DnsNameTable {
     const name = canonicalizeDomainName(entry.hostname);
     if (removeFrom(this.#byName, name, identity)) this.#countSubdomain(name, -1);
     if (isAddressRecord(entry))
-      removeFrom(this.#byReverseName, toReverseLookupName(entry), identity);
+      removeFrom(this.#byReverseName, toReverseLookupName(entry.data), identity);
     if (entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID)
       removeFrom(this.#hostEntriesByType, entry.type, identity);
     if (entry.origin === this.localPeer) {
@@ -368,7 +368,7 @@ export class DnsNameTable {
     const name = canonicalizeDomainName(entry.hostname);
     if (addTo(this.#byName, name, identity, entry)) this.#countSubdomain(name, 1);
     if (isAddressRecord(entry))
-      addTo(this.#byReverseName, toReverseLookupName(entry), identity, entry);
+      addTo(this.#byReverseName, toReverseLookupName(entry.data), identity, entry);
     if (entry.containerId === HOST_DNS_PSEUDO_CONTAINER_ID)
       addTo(this.#hostEntriesByType, entry.type, identity, entry);
     if (entry.origin === this.localPeer) {

@@ -102,10 +102,10 @@ function formatSrv({ priority, weight, port, target }: SrvData): string {
 }
 
 /**
- * Returns the lower-case reverse lookup name of an A or AAAA record (RFC 1035 3.5, RFC 3596 2.5).
+ * Returns the lower-case reverse lookup name of an IP address (RFC 1035 3.5, RFC 3596 2.5).
  */
-export function toReverseLookupName({ type, data }: DnsRecordData): string {
-  if (type === 'A') return `${data.split('.').reverse().join('.')}.in-addr.arpa.`;
-  const nibbles = (ipv6Bytes(data) as Uint8Array).toHex();
+export function toReverseLookupName(address: string): string {
+  if (!address.includes(':')) return `${address.split('.').reverse().join('.')}.in-addr.arpa.`;
+  const nibbles = (ipv6Bytes(address) as Uint8Array).toHex();
   return `${[...nibbles].reverse().join('.')}.ip6.arpa.`;
 }

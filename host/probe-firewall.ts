@@ -19,6 +19,7 @@ import {
   parseCidr,
   parseIp,
 } from '../lib/core/ip.ts';
+import { MAC_ADDRESS } from '../lib/core/mac.ts';
 import type { NftTraceEvent } from '../lib/core/nftables-types.ts';
 import type { RouteLookupPorts } from '../lib/sys/netlink/route-messages.ts';
 import {
@@ -52,9 +53,6 @@ interface InjectionPoint {
   /** Whether the packet is bridged rather than routed. */
   readonly isSwitched?: boolean;
 }
-
-/** Matches a MAC address, but not the IP address that an IPIP or GRE link has in its place. */
-const MAC_ADDRESS = /^(\w\w:){5}\w\w$/;
 
 const BRIDGE_FILTERS: Readonly<Record<Family, string>> = {
   4: 'net/bridge/bridge-nf-call-iptables',

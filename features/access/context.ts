@@ -4,7 +4,7 @@ import type { DnsNameEntry } from '../../dns/name-entry.ts';
 import type { SleeveTransport } from '../../fastdp/io/sleeve-transport.ts';
 import type { HostContext } from '../../host/context.ts';
 import { toDnsLabel } from '../../lib/core/domain-name.ts';
-import { cidrContains, type Ip, toHostCidr } from '../../lib/core/ip.ts';
+import { cidrContains, type Ip } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { NameService } from '../../workloads/names/name-service.ts';
@@ -70,8 +70,8 @@ export function readPublishedPorts(
     .filter(({ target }) => !isLocalOnly || target.host === context.localPeer)
     .flatMap(({ address, target }) =>
       context.hostDeps.ipv6Mapping
-        .withDerived(address === null ? [] : [toHostCidr(address)])
-        .map((each) => ({ address: each.address, ports: toRulePorts(target.ports) })),
+        .withDerivedAddress(address)
+        .map((each) => ({ address: each, ports: toRulePorts(target.ports) })),
     );
   return targets.length === 0
     ? NO_PUBLISHED_PORTS

@@ -28,7 +28,7 @@ import { toIpv4 } from '../../lib/core/numeric-ipv4.ts';
 import { joinLabels } from '../../lib/core/untrusted-text.ts';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
 import { isVmId } from '../../workloads/vms/vm-registry.ts';
-import { IP_PROTOCOLS } from './guards/openings.ts';
+import { PROTOCOL_NUMBERS } from './guards/openings.ts';
 import { listIncomingTcpConnections } from './rules/incoming-connections.ts';
 import { type AllowRule, FLAT_RULE, formatAllowCommand, formatAllowRule } from './rules/rule.ts';
 
@@ -104,7 +104,7 @@ async function listLiveConnections(
   const tracked = (readOrNull(() => runInsideNetns(netns.host, listTracked)) ?? []).flatMap(
     (connection) =>
       (['TCP', 'UDP', 'SCTP'] as const)
-        .filter((protocol) => IP_PROTOCOLS[protocol] === connection.protocol)
+        .filter((protocol) => PROTOCOL_NUMBERS[protocol] === connection.protocol)
         .map((protocol) => ({ ...connection, protocol })),
   );
   return [...accepted, ...tracked].filter(({ to }) => local.has(to));

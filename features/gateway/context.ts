@@ -1,7 +1,7 @@
 /** The context of LAN routes and exit nodes, and the helpers that both use. */
 import type { MeshContext } from '../../host/context.ts';
 import { RequestError } from '../../lib/core/errors.ts';
-import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
+import { type Cidr, selectFamily } from '../../lib/core/ip.ts';
 import type { FactsContext } from '../facts.ts';
 import type { GatewayState } from './state.ts';
 
@@ -9,7 +9,7 @@ export type GatewayContext = MeshContext<unknown, GatewayState> & FactsContext;
 
 /** Returns this host's IPv4 overlay addresses. */
 export function listExposedCidrs({ host }: GatewayContext): Cidr[] {
-  return host.exposedCidrs().filter(({ address }) => !isIpv6(address));
+  return selectFamily(4, host.exposedCidrs());
 }
 
 export const refusal = (problem: string): RequestError =>

@@ -1,7 +1,6 @@
 /** The records in which a host offers LAN routes and an exit node. See spec/protocol.md. */
 
 import * as z from 'zod';
-import { decodeUtf8 } from '../../lib/core/bytes.ts';
 import { describeReservedRangeOverlap } from '../../lib/core/cidr-validation.ts';
 import { DecodeError, RequestError } from '../../lib/core/errors.ts';
 import {
@@ -17,6 +16,7 @@ import {
   parseIp,
 } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
+import { decodeJson } from '../../lib/core/schemas.ts';
 import {
   createValidatorFromParser,
   truncateForErrorMessage,
@@ -133,13 +133,13 @@ export const EMPTY_RECORD: RouteRecord = {
  * Decodes the JSON in which a host publishes its LAN routes.
  * @throws {DecodeError} If the content is malformed.
  */
-export function decodeRouteRecord(content: Uint8Array): RouteRecord {
-  try {
-    return recordSchema.parse(JSON.parse(decodeUtf8(content)));
-  } catch {
-    throw new DecodeError('routes-invalid', 'received a malformed LAN route advertisement');
-  }
-}
+export const decodeRouteRecord = (content: Uint8Array): RouteRecord =>
+  decodeJson(
+    recordSchema,
+    content,
+    'routes-invalid',
+    'received a malformed LAN route advertisement',
+  );
 
 /**
  * Parses a network that is to be routed.

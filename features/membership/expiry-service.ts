@@ -89,9 +89,7 @@ export class ExpiryService {
   #explainLostFleet(): Problem | null {
     if (this.#lostFleet.length < 2) return null;
     const { hostNames } = this.#context.members;
-    const labels = this.#lostFleet.map(
-      ({ name }) => hostNames.nameOf(name) ?? formatPeerName(name),
-    );
+    const labels = this.#lostFleet.map(({ name }) => hostNames.labelOf(name));
     const text = `all ephemeral hosts are absent (${joinLabels(labels, MAX_NAMED)})`;
     return isAlone(this.#context)
       ? HOST_ISOLATED.create(

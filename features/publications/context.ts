@@ -9,7 +9,7 @@ import {
   ipFamily,
   isPrivateAddress,
 } from '../../lib/core/ip.ts';
-import { formatPeerName, type PeerName } from '../../lib/core/peer-name.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
 import type { FeatureContext } from '../../workloads/context.ts';
 import type { FactsContext } from '../facts.ts';
@@ -51,7 +51,7 @@ export function listNonClients(context: NetworksContext): Cidr[] {
 
 /** The name is pasted into commands, so an uncertified nickname will not do. */
 export const nameOf = ({ authority }: ListContext, host: PeerName): string =>
-  authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
+  authority.members.hostNames.labelOf(host);
 
 /** Returns the public address that a host has announced, or null if it has none. */
 export function publicAddressOf(

@@ -1,13 +1,13 @@
 /** Puts publications and their verdicts into words. */
 import type { PublicationReport } from '../../lib/api/status-report.ts';
-import type { Family } from '../../lib/core/ip.ts';
+import { type Family, formatPortRange } from '../../lib/core/ip.ts';
 import { formatPeerName } from '../../lib/core/peer-name.ts';
 import { createPassedCheck, createSkippedCheck, type Problem } from '../../lib/core/problem.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { type MemberContext, nameOf, publicAddressOf } from './context.ts';
 import { findWorkloadAddress } from './end-addresses.ts';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
-import { formatPortRange, formatPorts, type Publication } from './publication.ts';
+import { formatPorts, type Publication } from './publication.ts';
 import { MAX_UDP_FLOWS } from './target-rules.ts';
 import { type Finding, isFailure, isWorking, mainFamilyOf, type Verdict } from './verdict.ts';
 

@@ -3,7 +3,7 @@ import { isHostAddressEntry } from '../../dns/host-name-guard.ts';
 import type { DnsNameEntry } from '../../dns/name-entry.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
 import { derive, type Fact } from '../../lib/core/facts.ts';
-import { cidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.ts';
+import { anyCidrContains, type Family, type Ip, parseIp, toHostCidr } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { isVmId } from '../../workloads/vms/vm-registry.ts';
 import type { ListContext, MemberContext } from './context.ts';
@@ -39,7 +39,7 @@ export function findWorkloadAddress(
   const addresses = lookUpName(context, end.workload, method)
     .filter((entry) => entry.origin === end.host && isContainerEntry(entry))
     .map(({ data }) => parseIp(data))
-    .filter((address) => subnets.some((subnet) => cidrContains(subnet, address)));
+    .filter((address) => anyCidrContains(subnets, address));
   return addresses.sort()[0] ?? null;
 }
 

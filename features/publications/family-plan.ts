@@ -2,16 +2,17 @@
 import { NON_PUBLIC_NETWORKS } from '../../host/firewall/ruleset-input.ts';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   type Family,
+  formatPortRange,
   type Ip,
-  ipFamily,
   parseCidr,
+  selectFamily,
 } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { Listener } from './listeners.ts';
-import { formatPortRange, type Ports, type Publication, parsePorts } from './publication.ts';
+import { type Ports, type Publication, parsePorts } from './publication.ts';
 
 /** A publication with the overlay address of its target. */
 export type Served = Publication & { readonly to: Ip };
@@ -54,11 +55,7 @@ export const PROBE_SOURCES = { 4: '203.0.113.255', 6: '2001:db8:ffff:ffff::1' };
 /** In IPv6, that is everything outside 2000::/3. */
 const NON_PUBLIC = [...NON_PUBLIC_NETWORKS, '::/3', '4000::/2', '8000::/1'].map(parseCidr);
 
-export const selectFamily = (family: Family, networks: readonly Cidr[]): Cidr[] =>
-  networks.filter(({ address }) => ipFamily(address) === family);
-
-export const isPublicAddress = (address: Ip): boolean =>
-  !NON_PUBLIC.some((network) => cidrContains(network, address));
+export const isPublicAddress = (address: Ip): boolean => !anyCidrContains(NON_PUBLIC, address);
 
 /** Returns the networks whose addresses never belong to a client of a published port. */
 export const listNonClientNetworks = (family: Family, internal: readonly Cidr[]): Cidr[] =>
@@ -66,9 +63,6 @@ export const listNonClientNetworks = (family: Family, internal: readonly Cidr[])
     ...NON_PUBLIC,
     ...internal.filter(({ address }) => family === 4 || isPublicAddress(address)),
   ]);
-
-/** Returns a family's keyword in nftables. */
-export const keywordOf = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 
 /** nftables merges the overlapping elements of an anonymous set. */
 export const toSet = (networks: readonly Cidr[]): string =>

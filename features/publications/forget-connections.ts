@@ -3,11 +3,11 @@
  * the former target, or the lack of one, for as long as it keeps sending.
  */
 import { runInsideNetns } from '../../host/linux/netns-manager.ts';
-import { cidrContains, type Ip, ipFamily } from '../../lib/core/ip.ts';
+import { anyCidrContains, IP_PROTOCOLS, type Ip, ipFamily } from '../../lib/core/ip.ts';
 import { Conntrack } from '../../lib/sys/netlink/conntrack.ts';
 import type { MemberContext } from './context.ts';
 import type { Served } from './family-plan.ts';
-import { formatPorts, IP_PROTOCOLS, type Ports } from './publication.ts';
+import { formatPorts, type Ports } from './publication.ts';
 
 const identify = ({ server, target, to }: Served): string =>
   `${formatPorts(server.ports)} ${to} ${target.ports.first}`;
@@ -38,7 +38,7 @@ export function forgetConnections(
     // The targets of these ports are unknown.
     ...removed.map((ports) => ({
       ...ports,
-      has: (from: Ip) => subnets.some((subnet) => cidrContains(subnet, from)),
+      has: (from: Ip) => anyCidrContains(subnets, from),
     })),
   ];
   runInsideNetns(netns.host, () =>

@@ -37,8 +37,6 @@ const SCAN_INTERVAL_MS = 5_000;
 /** Docker opens a socket before it starts the proxy, so a new socket's owner can still change. */
 const OWNER_SETTLE_MS = 10_000;
 
-export const isLoopback = (address: Ip): boolean => address.startsWith('127.') || address === '::1';
-
 export const isOnPorts = (
   { protocol, port }: Pick<Listener, 'protocol' | 'port'>,
   ports: Ports,

@@ -7,6 +7,7 @@ import { dependOn } from '../../lib/core/facts.ts';
 import {
   FAMILIES,
   type Family,
+  IP_PROTOCOLS,
   type Ip,
   parseCidr,
   parseIp,
@@ -14,7 +15,7 @@ import {
 } from '../../lib/core/ip.ts';
 import { listOverlayNetworks, type MemberContext } from './context.ts';
 import { type EndAddresses, identifyEnd } from './end-addresses.ts';
-import { IP_PROTOCOLS, type Publication, type PublicationEnd } from './publication.ts';
+import type { Publication, PublicationEnd } from './publication.ts';
 
 /** Returns null if nothing is published. */
 export function compileGuardTable(

@@ -8,12 +8,12 @@
 import { setTimeout as delay } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8 } from '../../lib/core/bytes.ts';
-import { DecodeError, errorText } from '../../lib/core/errors.ts';
+import { encodeUtf8 } from '../../lib/core/bytes.ts';
+import { errorText } from '../../lib/core/errors.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import { TokenBucket } from '../../lib/core/rate-limits.ts';
-import { parseOrNull } from '../../lib/core/untrusted-text.ts';
+import { decodeJson } from '../../lib/core/schemas.ts';
 import type { GossipSender } from '../../mesh/gossip/gossip-channel.ts';
 import type { MemberContext } from './context.ts';
 import { PROBE_RESULTS } from './probe-port.ts';
@@ -68,11 +68,8 @@ const messageSchema = z.union([
 ]);
 
 /** @throws {DecodeError} If the payload is neither a question nor an answer. */
-export function decodePublicationMessage(payload: Uint8Array): z.infer<typeof messageSchema> {
-  const { data } = messageSchema.safeParse(parseOrNull(JSON.parse, decodeUtf8(payload)));
-  if (data === undefined) throw new DecodeError('publication-message', 'malformed message');
-  return data;
-}
+export const decodePublicationMessage = (payload: Uint8Array): z.infer<typeof messageSchema> =>
+  decodeJson(messageSchema, payload, 'publication-message');
 
 /** `probe` is a question to the server, which first sends the inside probes. */
 type Question = keyof typeof TIMEOUTS_MS;
@@ -124,8 +121,7 @@ export class PublicationChannel {
   }
 
   async #ask(question: Question, publications: readonly Publication[]): Promise<unknown[]> {
-    const byHost = new Map<PeerName, Publication[]>();
-    for (const each of publications) byHost.getOrInsert(each[endOf(question)].host, []).push(each);
+    const byHost = Map.groupBy(publications, (each) => each[endOf(question)].host);
     const answers = new Map<Publication, unknown>();
     const askHost = async ([host, open]: [PeerName, Publication[]]): Promise<void> => {
       // A host may answer only the first publications of a message.

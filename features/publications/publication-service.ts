@@ -9,7 +9,14 @@ import { type KernelPlan, lastAppliedPlan } from '../../host/reconciler/kernel-p
 import type { ReconciledPlan } from '../../host/reconciler/reconciled-plan.ts';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
 import { derive } from '../../lib/core/facts.ts';
-import { cidrContains, FAMILIES, type Family, type Ip, ipFamily } from '../../lib/core/ip.ts';
+import {
+  anyCidrContains,
+  FAMILIES,
+  type Family,
+  type Ip,
+  ipFamily,
+  selectFamily,
+} from '../../lib/core/ip.ts';
 import { findDnsPort, listInternalNetworks, type MemberContext } from './context.ts';
 import { EndAddresses } from './end-addresses.ts';
 import {
@@ -18,7 +25,6 @@ import {
   type FamilyPlan,
   listServedPorts,
   type Served,
-  selectFamily,
 } from './family-plan.ts';
 import { forgetConnections } from './forget-connections.ts';
 import { type ForwardingPlan, Ipv6Forwarding } from './ipv6-forwarding.ts';
@@ -250,7 +256,7 @@ export class PublicationService {
   #findOnLink(end: PublicationEnd, family: Family): Ip | null {
     const address = this.addresses.find(end, family);
     const subnets = this.#context.host.routes.exposedCidrs();
-    return address && subnets.some((subnet) => cidrContains(subnet, address)) ? address : null;
+    return address && anyCidrContains(subnets, address) ? address : null;
   }
 
   async #handleApplied(plan: Plan, previous: Plan | null): Promise<void> {

@@ -1,8 +1,8 @@
 /** Tests the publications that lead to this host. verdict.ts describes a test, and judges it. */
 import { isVpnTunnel } from '../../host/linux/other-tunnels.ts';
-import { FAMILIES, type Family, type Ip } from '../../lib/core/ip.ts';
+import { FAMILIES, type Family, type Ip, isLoopbackIp } from '../../lib/core/ip.ts';
 import { type MemberContext, publicAddressOf } from './context.ts';
-import { isLoopback, type Listener, selectListenersFor } from './listeners.ts';
+import { type Listener, selectListenersFor } from './listeners.ts';
 import { type ProbeResult, probePort } from './probe-port.ts';
 import { isRange, type Ports, type Publication } from './publication.ts';
 import type { PublicationChannel, ServerState } from './publication-channel.ts';
@@ -211,5 +211,5 @@ async function probeTwice(address: Ip, ports: Ports): Promise<ProbeResult> {
 function classifyListeners(all: readonly Listener[], address: Ip): InsideObservations['listener'] {
   const reached = selectListenersFor(all, address);
   if (reached.length > 0) return reached.find(({ proxy }) => proxy !== null)?.proxy ?? 'service';
-  return all.length > 0 && all.every((each) => isLoopback(each.address)) ? 'loopback' : 'none';
+  return all.length > 0 && all.every((each) => isLoopbackIp(each.address)) ? 'loopback' : 'none';
 }

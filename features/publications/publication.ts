@@ -6,6 +6,8 @@
  *
  * Source: spec/protocol.md 5.2.
  */
+
+import { formatPortRange } from '../../lib/core/ip.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
 import type { PortRange } from '../../lib/sys/netlink/route-messages.ts';
 import { hostHolder } from '../../mesh/members/grants.ts';
@@ -13,8 +15,6 @@ import type { NetworkMembership } from '../../mesh/members/network-membership.ts
 import type { PublishedPorts as Ports, Publication, PublicationEnd } from '../facts.ts';
 
 export type { Ports, Publication, PublicationEnd };
-
-export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
 
 /**
  * The value of `rule=` that stands for `admitsClients`. No rule can have this keyword as its target,
@@ -34,9 +34,6 @@ export function parsePorts(text: string, protocol: Ports['protocol'] = 'tcp'): P
   const last = Number(high);
   return ports.first > 0 && ports.first <= last && last < 65_536 ? { ...ports, last } : null;
 }
-
-export const formatPortRange = ({ first, last }: PortRange): string =>
-  first === last ? `${first}` : `${first}-${last}`;
 
 export const formatPorts = (ports: Ports): string => `${formatPortRange(ports)}/${ports.protocol}`;
 

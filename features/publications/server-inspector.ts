@@ -2,9 +2,9 @@
 import { MARKS } from '../../host/firewall/layout.ts';
 import { isConntrackFull } from '../../host/linux/kernel-table-monitor.ts';
 import { listMeshSourcePorts } from '../../host/linux/underlay-routes.ts';
-import type { Family } from '../../lib/core/ip.ts';
+import { type Family, isLoopbackIp } from '../../lib/core/ip.ts';
 import type { MemberContext } from './context.ts';
-import { isLoopback, isOnPorts, type Listener, readListeners } from './listeners.ts';
+import { isOnPorts, type Listener, readListeners } from './listeners.ts';
 import { type ProbeResult, probePort } from './probe-port.ts';
 import type { Ports, Publication } from './publication.ts';
 import type { ServerState } from './publication-channel.ts';
@@ -67,7 +67,7 @@ export class ServerInspector {
   /** Returns a port on which a program or the router can be reached from outside, if any. */
   #findUsedPort(ports: Ports, listeners: readonly Listener[]): number | null {
     const used = listeners
-      .filter((each) => isOnPorts(each, ports) && !isLoopback(each.address))
+      .filter((each) => isOnPorts(each, ports) && !isLoopbackIp(each.address))
       .map(({ port }) => ({ first: port, last: port }));
     const clash = [...listMeshSourcePorts(this.#context.config.port), ...used].find(
       (range) => range.first <= ports.last && ports.first <= range.last,

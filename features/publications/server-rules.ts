@@ -2,13 +2,12 @@
 
 import { MARKS, stage } from '../../host/firewall/layout.ts';
 import type { NftChains } from '../../host/firewall/nft-table-spec.ts';
-import { drop } from '../../host/firewall/rule-syntax.ts';
+import { drop, familyKeyword } from '../../host/firewall/rule-syntax.ts';
 import type { BootProtection } from '../../host/reconciler/kernel-plan.ts';
 import { joinHostPort } from '../../lib/core/ip.ts';
 import {
   count,
   type FamilyPlan,
-  keywordOf,
   listNonClientNetworks,
   matchConnections,
   matchPorts,
@@ -20,7 +19,7 @@ import { isRange, type Ports } from './publication.ts';
 export function buildServerChains(plan: FamilyPlan): NftChains {
   const { family, served, unservedPorts, bridge } = plan;
   if (served.length + unservedPorts.length === 0) return {};
-  const ip = keywordOf(family);
+  const ip = familyKeyword(family);
   const perConnection = (render: (match: string, ports: Ports) => string[]): string[] =>
     served.flatMap(({ server: { ports }, to }) =>
       render(`ct status dnat ct reply ${ip} saddr ${to} ${matchConnections(ports)}`, ports),

@@ -4,20 +4,25 @@
  */
 import { MARKS, stage } from '../../host/firewall/layout.ts';
 import { dynamicSet, type NftChains, type NftSets } from '../../host/firewall/nft-table-spec.ts';
-import { drop, dropUncounted, rejectUncounted } from '../../host/firewall/rule-syntax.ts';
+import {
+  drop,
+  dropUncounted,
+  familyKeyword,
+  rejectUncounted,
+} from '../../host/firewall/rule-syntax.ts';
 import { PUBLICATION_ROUTING_TABLES } from '../../lib/api/host-resource-names.ts';
+import { formatPortRange } from '../../lib/core/ip.ts';
 import {
   type CounterKind,
   count,
   type FamilyPlan,
-  keywordOf,
   listNonClientNetworks,
   matchConnections,
   matchPorts,
   toSet,
 } from './family-plan.ts';
 import { isOnPorts } from './listeners.ts';
-import { formatPortRange, type Ports } from './publication.ts';
+import type { Ports } from './publication.ts';
 
 /**
  * Maximum number of UDP flows per publication and family whose replies can be corrected. A flow is
@@ -70,7 +75,7 @@ function buildUnicastChain({ guardedPorts, bridge }: FamilyPlan): NftChains {
 function buildMarkChains(plan: FamilyPlan): NftChains {
   const { family, received, servers, bridge, internalNetworks, ownAddresses } = plan;
   if (received.length === 0 || ownAddresses.length === 0) return {};
-  const ip = keywordOf(family);
+  const ip = familyKeyword(family);
   const toThisHost = `ct original ${ip} daddr { ${ownAddresses.join(', ')} }`;
   const trusted = [...internalNetworks, ...plan.attachedNetworks];
   const fromClient = `ct original ${ip} saddr != ${toSet(listNonClientNetworks(family, trusted))}`;
@@ -163,7 +168,7 @@ const renderProxyRules = (plan: FamilyPlan): string[] =>
  * flow. If a set is full, the request is dropped, because its reply would leave by the uplink.
  */
 function renderUdpRules(plan: FamilyPlan): Record<'input' | 'output', string[]> {
-  const ip = keywordOf(plan.family);
+  const ip = familyKeyword(plan.family);
   const request = `${ip} saddr . udp sport . udp dport`;
   const reply = `${ip} daddr . udp dport . udp sport`;
   const all = listUdpPorts(plan);

@@ -13,7 +13,7 @@ import { Follower } from '../../lib/core/io/follower.ts';
 import { replaceFile } from '../../lib/core/io/replace-file.ts';
 import { readSockets, SocketState } from '../../lib/core/io/socket-table.ts';
 import { readTextOrNull } from '../../lib/core/io/tolerant-read.ts';
-import { type Cidr, cidrContains, toHostCidr } from '../../lib/core/ip.ts';
+import { anyCidrContains, type Cidr, toHostCidr } from '../../lib/core/ip.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { renderDeleteTablesScript, renderTablesScript } from '../firewall/nft-table-spec.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
@@ -153,7 +153,7 @@ export class BootProtector {
       .filter((socket) => socket.state === SocketState.established)
       .filter((socket) => !own.includes(socket.localIp()))
       .map((socket) => socket.remoteIp())
-      .filter((address) => networks.some((network) => cidrContains(network, address)));
+      .filter((address) => anyCidrContains(networks, address));
     return [...new Set(addresses)].map(toHostCidr);
   }
 }

@@ -7,7 +7,7 @@
  */
 
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
-import { type Cidr, cidrContains, type Endpoint } from '../../lib/core/ip.ts';
+import { anyCidrContains, type Cidr, type Endpoint } from '../../lib/core/ip.ts';
 import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import { stage, TABLES } from '../firewall/layout.ts';
 import { dynamicSet, type NftTableSpec } from '../firewall/nft-table-spec.ts';
@@ -63,7 +63,7 @@ function renderUnderlayRules(input: BootRulesInput, networks: readonly Cidr[]): 
     ...listMeshSourcePorts(meshPort).map(({ first, last }) => `udp sport ${first}-${last}`),
     ...[...new Set([DEFAULT_MESH_PORT, meshPort])].map((port) => `tcp dport ${port}`),
     ...peerEndpoints
-      .filter(({ ip }) => networks.some((network) => cidrContains(network, ip)))
+      .filter(({ ip }) => anyCidrContains(networks, ip))
       .map(({ ip, port }) => `${ipKeyword(ip)} daddr ${ip} tcp dport ${port}`),
   ];
   return [

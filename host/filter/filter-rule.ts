@@ -1,6 +1,6 @@
 /** Defines the filter rule into which both `weave allow` and network policies are compiled. */
 import { hash } from 'node:crypto';
-import { type Cidr, type Family, formatCidr, type Ip } from '../../lib/core/ip.ts';
+import { type Cidr, type Family, formatCidr, formatPortRange, type Ip } from '../../lib/core/ip.ts';
 
 export const PROTOCOLS = ['TCP', 'UDP', 'SCTP'] as const;
 export type Protocol = (typeof PROTOCOLS)[number];
@@ -77,7 +77,7 @@ export function renderRule(rule: Rule, direction: Direction, verdict: string): s
   const name = protocol?.toLowerCase();
   if (endpoints !== null) parts.push(`${ip} daddr . ${name} dport @${endpoints}`);
   else if (ports !== null) {
-    const ranges = ports.map(([first, last]) => (first === last ? first : `${first}-${last}`));
+    const ranges = ports.map(([first, last]) => formatPortRange({ first, last }));
     parts.push(`${name} dport { ${ranges.join(', ')} }`);
   } else if (protocol !== null) parts.push(`meta l4proto ${name}`);
   return [...parts, verdict].join(' ');

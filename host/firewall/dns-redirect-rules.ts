@@ -10,6 +10,7 @@
  */
 
 import { DOCKER_GATEWAY_BRIDGE } from '../../lib/core/docker-gateway.ts';
+import { isLoopbackIp } from '../../lib/core/ip.ts';
 import { MARKS, ROUTER_DNS_DSCP, stage } from './layout.ts';
 import type { NftChains } from './nft-table-spec.ts';
 import { ipKeyword, matchNetworks } from './rule-syntax.ts';
@@ -19,7 +20,7 @@ import type { DnsEndpoint, DnsRedirect, HostRulesetInput } from './ruleset-input
 export const listRedirectedAddresses = (server: DnsRedirect | null): string[] =>
   server === null || server.port === server.clientPort
     ? []
-    : server.addresses.filter((address) => !address.startsWith('127.') && address !== '::1');
+    : server.addresses.filter((address) => !isLoopbackIp(address));
 
 const matchEndpoint = ({ address, protocol }: DnsEndpoint, port: number): string =>
   `${ipKeyword(address)} daddr ${address} ${protocol} dport ${port}`;

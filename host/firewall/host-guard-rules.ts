@@ -1,6 +1,6 @@
 /** Describes to the flush guard which traffic the host's tables filter. */
 import { WEAVE_INTERFACE_NAME_PREFIX } from '../../lib/api/host-resource-names.ts';
-import { parseCidr, toHostCidr } from '../../lib/core/ip.ts';
+import { IP_PROTOCOLS, parseCidr, toHostCidr } from '../../lib/core/ip.ts';
 import {
   matchDestination,
   matchDestinationPort,
@@ -47,8 +47,6 @@ export function buildHostGuardRules(
   ];
 }
 
-const UDP = 17;
-
 function buildIpGuardRules(input: HostRulesetInput): FlushGuardRule[] {
   const { bridge, meshPort, exposures, trustedSubnets, lans } = input;
   const ports = [`${WEAVE_INTERFACE_NAME_PREFIX}*`, `${DOCKER_VETH_NAME_PREFIXES[1]}*`];
@@ -78,7 +76,7 @@ function buildIpGuardRules(input: HostRulesetInput): FlushGuardRule[] {
   const outbound = trustedSubnets.flatMap((subnet) =>
     [meshPort, meshPort + 1].map((port) => [
       ...matchDestination(subnet),
-      ...matchProtocol(UDP),
+      ...matchProtocol(IP_PROTOCOLS.udp),
       ...matchDestinationPort(port),
     ]),
   );

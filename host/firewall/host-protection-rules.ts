@@ -3,7 +3,7 @@
  * forged ICMP errors, and from local users who impersonate the router.
  */
 
-import { ipBytes, isIpv6 } from '../../lib/core/ip.ts';
+import { formatPortRange, ipBytes, isIpv6 } from '../../lib/core/ip.ts';
 import { countLanePorts, DEFAULT_MESH_PORT, getLaneUdpPort } from '../../lib/core/mesh-ports.ts';
 import { matchReply } from './isolation-rules.ts';
 import { PRIORITY_TAGS, stage } from './layout.ts';
@@ -18,8 +18,9 @@ import { type HostRulesetInput, NON_PUBLIC_SET } from './ruleset-input.ts';
 function listLanePortRanges({ meshPort, dnsPort }: HostRulesetInput): string[] {
   const count = countLanePorts(meshPort, dnsPort);
   if (count === 0) return [];
-  const first = getLaneUdpPort(meshPort, 1);
-  return [count === 1 ? `${first}` : `${first}-${getLaneUdpPort(meshPort, count)}`];
+  return [
+    formatPortRange({ first: getLaneUdpPort(meshPort, 1), last: getLaneUdpPort(meshPort, count) }),
+  ];
 }
 
 /**

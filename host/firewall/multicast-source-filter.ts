@@ -1,7 +1,7 @@
 /** Describes the multicast filter in a workload's own network namespace. */
 import { NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
-import { type Cidr, isIpv6, parseCidr } from '../../lib/core/ip.ts';
+import { type Cidr, parseCidr, selectFamily } from '../../lib/core/ip.ts';
 import type { MulticastSourceFilter } from '../linux/nft-tool.ts';
 
 /**
@@ -16,7 +16,7 @@ export const buildMulticastSourceFilter = (
   chain: getMulticastFilterChainName(interfaceName),
   interfaceName,
   // Only IPv4 is filtered, because IPv6 neighbour discovery relies on multicast.
-  networks: formatUniqueSubnets(addresses.filter(({ address }) => !isIpv6(address))).map(parseCidr),
+  networks: formatUniqueSubnets(selectFamily(4, addresses)).map(parseCidr),
 });
 
 export const getMulticastFilterChainName = (interfaceName: string): string =>

@@ -4,7 +4,7 @@
  */
 
 import { formatUniqueSubnets, MULTICAST_NETWORK } from '../../lib/core/cidr-validation.ts';
-import { isIpv6 } from '../../lib/core/ip.ts';
+import { selectFamily } from '../../lib/core/ip.ts';
 import { buildDnsRedirectChains, renderKeepDnsClientRules } from './dns-redirect-rules.ts';
 import { stage } from './layout.ts';
 import { dynamicSet, type NftChains } from './nft-table-spec.ts';
@@ -94,7 +94,12 @@ function buildLanChains(host: HostRulesetInput): NftChains {
   const { offeredLans, reachedLans, remoteLans = [], unmasqueraded = [], isExitNode } = lans;
   const [from] = matchAddresses(
     'saddr',
-    formatUniqueSubnets(exposures.flatMap(({ cidr }) => (isIpv6(cidr.address) ? [] : cidr))),
+    formatUniqueSubnets(
+      selectFamily(
+        4,
+        exposures.map(({ cidr }) => cidr),
+      ),
+    ),
   );
   if (from === undefined || !hasLanRoutes(host)) return {};
   const clients = [
@@ -107,7 +112,7 @@ function buildLanChains(host: HostRulesetInput): NftChains {
   ];
   const toOffered = matchNetworks('daddr', offeredLans);
   const toInternet = isExitNode ? [`ip daddr != ${NON_PUBLIC_SET}`] : [];
-  const attached = (lans.attachedNetworks ?? []).filter(({ address }) => !isIpv6(address));
+  const attached = selectFamily(4, lans.attachedNetworks ?? []);
   const notAttached = formatUniqueSubnets(attached).map((subnet) => ` ip daddr != ${subnet}`);
   const masqueraded = [...toOffered, ...toInternet.map((to) => `${to} oifname != "${bridge}"`)];
   return {

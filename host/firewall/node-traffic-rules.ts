@@ -19,19 +19,20 @@
 
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import {
-  cidrContains,
+  anyCidrContains,
   FAMILIES,
   type Family,
   formatCidr,
   type Ip,
   ipFamily,
   networkOf,
+  selectFamily,
 } from '../../lib/core/ip.ts';
 import { NODE_VETH } from '../linux/interface-names.ts';
 import { renderConnectionFlag } from './connection-flags.ts';
 import { CONNECTION_FLAGS, MARK_BITS, NODE_MARKS, stage } from './layout.ts';
 import type { NftChains, NftSets } from './nft-table-spec.ts';
-import { drop, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.ts';
+import { drop, familyKeyword, ipKeyword, matchAddresses, matchNetworks } from './rule-syntax.ts';
 import type { HostRulesetInput, NodeAddresses } from './ruleset-input.ts';
 
 export interface RoutedNodes extends NodeAddresses {
@@ -124,7 +125,7 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
 }
 
 const ofFamily = (texts: readonly string[], family: Family): string[] =>
-  texts.filter((text) => (ipKeyword(text) === 'ip') === (family === 4));
+  texts.filter((text) => ipKeyword(text) === familyKeyword(family));
 
 const listSubnets = ({ exposures }: HostRulesetInput, family: Family): string[] =>
   ofFamily(formatUniqueSubnets(exposures.map(({ cidr }) => cidr)), family);
@@ -134,13 +135,13 @@ function renderNewRules(host: HostRulesetInput, family: Family): string[] {
   const { otherAddresses, trustedSubnets } = host;
   const subnets = listSubnets(host, family);
   if (subnets.length === 0) return [];
-  const ip = family === 4 ? 'ip' : 'ip6';
+  const ip = familyKeyword(family);
   const overlay = `{ ${subnets.join(', ')} }`;
   const own = ofFamily([...new Set(otherAddresses.map(({ address }) => address))], family);
   const isOnTrustedSubnet = otherAddresses.some(({ address }) =>
-    trustedSubnets.some((subnet) => cidrContains(subnet, address)),
+    anyCidrContains(trustedSubnets, address),
   );
-  const trusted = trustedSubnets.filter(({ address }) => ipFamily(address) === family);
+  const trusted = selectFamily(family, trustedSubnets);
   return [
     ...matchAddresses('daddr', own).flatMap((to) =>
       // A node whose address is not unique sends from its bridge address, as a local pod might.
@@ -180,7 +181,7 @@ function renderSourceRules(host: HostRulesetInput, family: Family, sources: read
   const exposures = host.exposures.filter(({ cidr }) => ipFamily(cidr.address) === family);
   const source = ofFamily(sources, family)[0] ?? exposures[0]?.cidr.address;
   if (exposures.length === 0) return [];
-  const ip = family === 4 ? 'ip' : 'ip6';
+  const ip = familyKeyword(family);
   const local = matchAddresses('daddr', ofFamily(host.unmasqueradedRanges ?? [], family));
   return [
     ...exposures.flatMap(({ cidr, masquerade }) => {

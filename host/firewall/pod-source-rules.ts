@@ -3,15 +3,15 @@
  * gateway pod may use the ranges of `--pod-sources`. Any other source is recorded and dropped.
  */
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   type Family,
   formatCidr,
   getAddressBitLength,
   getCidrBounds,
   type Ip,
-  ipFamily,
   parseCidr,
+  selectFamily,
 } from '../../lib/core/ip.ts';
 import { formatMac, type Mac } from '../../lib/core/mac.ts';
 
@@ -48,8 +48,7 @@ const QUOTED_DESTINATION_OFFSET = { 4: 192, 6: 256 } as const;
 
 /** Returns whether the rules let a gateway send from an address. */
 export function isAllowedSource({ ranges, overlay }: GatewayPort, address: Ip): boolean {
-  const contains = (range: Cidr): boolean => cidrContains(range, address);
-  return ranges.some(contains) && ![...overlay, LINK_LOCAL].some(contains);
+  return anyCidrContains(ranges, address) && !anyCidrContains([...overlay, LINK_LOCAL], address);
 }
 
 /**
@@ -63,19 +62,16 @@ function matchAllowed(
   compare: (operator: '==' | '!=', range: Cidr) => string,
   macFields: readonly string[] = ['ether saddr'],
 ): string[] {
-  const isInFamily = ({ address }: Cidr): boolean => ipFamily(address) === family;
   return gateways.flatMap((gateway) => {
-    const excluded = [...gateway.overlay, LINK_LOCAL].filter(isInFamily);
-    return gateway.ranges
-      .filter(isInFamily)
-      .map((range) =>
-        [
-          `iifname "${gateway.name}"`,
-          ...macFields.map((field) => `${field} ${formatMac(gateway.mac)}`),
-          ...excluded.map((other) => compare('!=', other)),
-          compare('==', range),
-        ].join(' '),
-      );
+    const excluded = selectFamily(family, [...gateway.overlay, LINK_LOCAL]);
+    return selectFamily(family, gateway.ranges).map((range) =>
+      [
+        `iifname "${gateway.name}"`,
+        ...macFields.map((field) => `${field} ${formatMac(gateway.mac)}`),
+        ...excluded.map((other) => compare('!=', other)),
+        compare('==', range),
+      ].join(' '),
+    );
   });
 }
 

@@ -8,7 +8,14 @@
 
 import { completeChecksum, foldChecksum, onesComplementSum } from '../../fastdp/packet/checksum.ts';
 import { FIREWALL_PROBE_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
-import { type Family, type Ip, ipBytes, ipFamily, ipFromBytes } from '../../lib/core/ip.ts';
+import {
+  type Family,
+  IP_PROTOCOLS,
+  type Ip,
+  ipBytes,
+  ipFamily,
+  ipFromBytes,
+} from '../../lib/core/ip.ts';
 import { parseMac } from '../../lib/core/mac.ts';
 import { PROBE_CHAIN_PRIORITIES } from './layout.ts';
 import { dropUncounted } from './rule-syntax.ts';
@@ -87,7 +94,6 @@ export interface FirewallProbeFlow {
   readonly toPort: number;
 }
 
-const PROTOCOLS = { tcp: 6, udp: 17 } as const;
 /** The IP header length and the offsets of the source and destination addresses, by family. */
 const HEADERS = {
   4: { bytes: 20, from: 12, to: 16 },
@@ -118,11 +124,11 @@ export function buildFirewallProbePacket(
     view.setUint16(2, bytes.length);
     view.setUint16(4, id);
     view.setUint8(8, TTL);
-    view.setUint8(9, PROTOCOLS[protocol]);
+    view.setUint8(9, IP_PROTOCOLS[protocol]);
   } else {
     view.setUint32(0, 0x6000_0000 + id);
     view.setUint16(4, transportBytes);
-    view.setUint8(6, PROTOCOLS[protocol]);
+    view.setUint8(6, IP_PROTOCOLS[protocol]);
     view.setUint8(7, TTL);
   }
   bytes.set(ipBytes(from), header.from);
@@ -139,7 +145,7 @@ export function buildFirewallProbePacket(
   } else view.setUint16(at + 4, UDP_BYTES);
   const pseudo = onesComplementSum(view, header.from, 2 * (header.to - header.from));
   const checksumAt = isTcp ? 16 : 6;
-  view.setUint16(at + checksumAt, foldChecksum(pseudo + PROTOCOLS[protocol] + transportBytes));
+  view.setUint16(at + checksumAt, foldChecksum(pseudo + IP_PROTOCOLS[protocol] + transportBytes));
   completeChecksum(view, at, transportBytes, checksumAt);
   return bytes;
 }

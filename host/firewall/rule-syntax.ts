@@ -1,7 +1,7 @@
 /** The pieces of nftables syntax that the host's rules share. They suit an `inet` table. */
 import { formatUniqueSubnets } from '../../lib/core/cidr-validation.ts';
 import type { DropReasonAt, UnwatchedReasonAt } from '../../lib/core/drop-causes.ts';
-import { type Cidr, cidrContains, formatCidr, networkOf } from '../../lib/core/ip.ts';
+import { type Cidr, cidrContains, type Family, formatCidr, networkOf } from '../../lib/core/ip.ts';
 import { CANARY_BIT, STOPPED_CANARY_BIT } from './layout.ts';
 import { IIF, toIndexKey } from './nft-table-spec.ts';
 
@@ -22,6 +22,8 @@ export const PRIORITY_IS = `meta priority & ${(~(CANARY_BIT | STOPPED_CANARY_BIT
 
 /** Returns the keyword for the family of an address, a network or a range. */
 export const ipKeyword = (text: string): string => (text.includes(':') ? 'ip6' : 'ip');
+
+export const familyKeyword = (family: Family): 'ip' | 'ip6' => (family === 4 ? 'ip' : 'ip6');
 
 /** Returns one expression for each family that matches its addresses in `list`. */
 export const matchAddresses = (field: 'saddr' | 'daddr', list: readonly string[]): string[] =>

@@ -4,7 +4,7 @@
  * The overlay answers that probe, and each network would then carry the other in a loop.
  * Source: `betterAddr` in Tailscale's wgengine/magicsock, and its net/tsaddr.
  */
-import { cidrContains, parseCidr } from '../../lib/core/ip.ts';
+import { anyCidrContains, parseCidr } from '../../lib/core/ip.ts';
 import { TAILSCALE_BYPASS_MARK } from '../linux/other-tunnels.ts';
 import { drop, matchNetworks } from './rule-syntax.ts';
 import type { HostRulesetInput } from './ruleset-input.ts';
@@ -15,7 +15,7 @@ const TAILSCALE_NETWORKS = ['100.64.0.0/10', 'fd7a:115c:a1e0::/48'].map(parseCid
 export function renderTailscaleLoopRules(host: HostRulesetInput): string[] {
   const { bridge, neighbours, exposures, lans } = host;
   const runsOverTailscale = neighbours.some((address) =>
-    TAILSCALE_NETWORKS.some((network) => cidrContains(network, address)),
+    anyCidrContains(TAILSCALE_NETWORKS, address),
   );
   if (!runsOverTailscale) return [];
   const { value, mask } = TAILSCALE_BYPASS_MARK;

@@ -11,8 +11,8 @@ import {
   UNDERLAY_ROUTING_TABLE,
 } from '../../lib/api/host-resource-names.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   cidrCovers,
   type Endpoint,
   FAMILIES,
@@ -162,8 +162,7 @@ function overlayDevices(
   const isOver = ({ index, peerIndex, peerNetnsId, tunnelRemoteIp }: NetlinkLink): boolean =>
     index === bridge?.index ||
     (peerIndex === bridge?.index && peerNetnsId === null) ||
-    (tunnelRemoteIp !== null &&
-      plan.overlayNetworks.some((network) => cidrContains(network, tunnelRemoteIp)));
+    (tunnelRemoteIp !== null && anyCidrContains(plan.overlayNetworks, tunnelRemoteIp));
   return new Set(links.filter(isOver).map(({ index }) => index));
 }
 

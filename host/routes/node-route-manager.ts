@@ -14,6 +14,7 @@ import {
 } from '../../lib/api/host-resource-names.ts';
 import { type Fact, OwnedFact } from '../../lib/core/facts.ts';
 import {
+  anyCidrContains,
   type Cidr,
   cidrContains,
   FAMILIES,
@@ -23,6 +24,7 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
+  selectFamily,
   toHostCidr,
 } from '../../lib/core/ip.ts';
 import type { KernelRouteEntry } from '../../lib/sys/netlink/route-messages.ts';
@@ -181,9 +183,8 @@ function makeUsable(
   local: ReadonlySet<Ip>,
 ): NodeRoute[] {
   const { address, via } = route;
-  const candidates = subnets.filter((subnet) => ipFamily(subnet.address) === ipFamily(address));
-  if (candidates.length === 0 || candidates.some((subnet) => cidrContains(subnet, address)))
-    return [];
+  const candidates = selectFamily(ipFamily(address), subnets);
+  if (candidates.length === 0 || anyCidrContains(candidates, address)) return [];
   if (via === null) return [route];
   const subnet = candidates.find((candidate) => cidrContains(candidate, via));
   if (subnet === undefined) return [];

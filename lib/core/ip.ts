@@ -129,6 +129,12 @@ export function cidrContains(network: Cidr, address: Ip): boolean {
   });
 }
 
+export const anyCidrContains = (networks: readonly Cidr[], address: Ip): boolean =>
+  networks.some((network) => cidrContains(network, address));
+
+export const selectFamily = (family: Family, networks: readonly Cidr[]): Cidr[] =>
+  networks.filter(({ address }) => ipFamily(address) === family);
+
 /** Returns whether every address of `inner` is in `outer`. */
 export const cidrCovers = (outer: Cidr, inner: Cidr): boolean =>
   outer.prefixLength <= inner.prefixLength && cidrContains(outer, inner.address);
@@ -154,6 +160,9 @@ export function isLinkLocal({ address }: Pick<Cidr, 'address'>): boolean {
   return isIpv6(address) ? /^fe[89ab][0-9a-f]:/.test(address) : address.startsWith('169.254.');
 }
 
+export const isLoopbackIp = (address: string): boolean =>
+  address.startsWith('127.') || address === '::1';
+
 const PRIVATE = ['10.0.0.0/8', '172.16.0.0/12', '192.168.0.0/16', '100.64.0.0/10', 'fc00::/7'];
 let privateNetworks: readonly Cidr[] | null = null;
 
@@ -163,7 +172,7 @@ let privateNetworks: readonly Cidr[] | null = null;
  */
 export function isPrivateAddress(ip: Ip): boolean {
   privateNetworks ??= PRIVATE.map(parseCidr);
-  return privateNetworks.some((network) => cidrContains(network, ip));
+  return anyCidrContains(privateNetworks, ip);
 }
 
 /** Formats an endpoint as `192.0.2.1:6783` or `[2001:db8::7]:6783`. */
@@ -235,6 +244,8 @@ function expandIpv6(text: string): Uint8Array {
 const canonicalizeIpv6 = (text: string): string =>
   new URL(`http://[${text}]`).hostname.slice(1, -1);
 
+export const IP_PROTOCOLS = { tcp: 6, udp: 17 } as const;
+
 /** Mask for the IPv4 More Fragments flag and the fragment offset. */
 export const IPV4_FRAGMENT_MASK = 0x3fff;
 /** The IPv6 extension headers with a common layout: hop-by-hop, routing and destination options. */
@@ -249,3 +260,7 @@ export const PROTOCOLS_WITHOUT_OFFLOADS: readonly number[] = [1, 2, 44, 51, 58];
 export function joinHostPort(host: string, port: number): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
 }
+
+/** Formats a port as `80`, or a range as `8000-8010`. */
+export const formatPortRange = ({ first, last }: { first: number; last: number }): string =>
+  first === last ? `${first}` : `${first}-${last}`;

@@ -21,6 +21,7 @@ import {
   isIpv6,
   networkOf,
   parseCidr,
+  toHostCidr,
 } from './ip.ts';
 
 /** Length of the IPv6 prefix that precedes the embedded IPv4 address. */
@@ -133,6 +134,11 @@ export class Ipv4ToIpv6Mapping {
       [...cidrs, ...derived].flatMap((entry) => (entry ? [[entry.address, entry]] : [])),
     );
     return [...all.values()];
+  }
+
+  /** Returns an address and its derived IPv6 address, or an empty list for null. */
+  withDerivedAddress(address: Ip | null): Ip[] {
+    return this.withDerived(address === null ? [] : [toHostCidr(address)]).map((it) => it.address);
   }
 
   /**

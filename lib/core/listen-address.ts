@@ -1,5 +1,6 @@
 /** Parses the listen addresses in options such as `--http-addr`. */
 import { parseUnicastIpOrNull } from './cidr-validation.ts';
+import { isLoopbackIp } from './ip.ts';
 
 /** Maximum path length in `sockaddr_un`, excluding the terminating NUL. */
 const MAX_SOCKET_PATH_BYTES = 107;
@@ -24,7 +25,7 @@ export function isLoopback(address: ListenAddress | null): boolean {
   if (address?.kind !== 'tcp' || address.host === null) return false;
   const ip = parseUnicastIpOrNull(address.host);
   if (ip === null) return address.host.toLowerCase() === 'localhost';
-  return ip === '::1' || ip.startsWith('127.');
+  return isLoopbackIp(ip);
 }
 
 /**

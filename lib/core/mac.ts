@@ -10,6 +10,9 @@ export type Mac = number & { readonly [macBrand]: true };
 
 export const BROADCAST_MAC = 0xff_ff_ff_ff_ff_ff as Mac;
 
+/** Matches what `formatMac` returns. An IPIP or GRE link has an IP address in that place. */
+export const MAC_ADDRESS = /^([\da-f]{2}:){5}[\da-f]{2}$/;
+
 /** Formats a MAC address in lower case, as `aa:bb:cc:dd:ee:ff`. */
 export function formatMac(mac: Mac): string {
   return (mac.toString(16).padStart(12, '0').match(/../g) as string[]).join(':');

@@ -1,7 +1,10 @@
-/** Schemas for the values that several stored files contain. */
+/** Schemas for the values that several stored files contain, and the decoding of peers' JSON. */
 import * as z from 'zod';
+import { decodeUtf8 } from './bytes.ts';
+import { DecodeError } from './errors.ts';
 import { type Ip, parseIpOrNull } from './ip.ts';
 import type { PeerName } from './peer-name.ts';
+import { parseJsonOrNull } from './untrusted-text.ts';
 
 export const peerName = z
   .int()
@@ -13,3 +16,15 @@ export const ip = z.string().transform((text, context) => {
   if (address === null) context.addIssue('expected an IP address');
   return address as Ip;
 });
+
+/** @throws {DecodeError} With this code and message, unless the bytes are JSON of the schema. */
+export function decodeJson<T>(
+  schema: z.ZodType<T>,
+  bytes: Uint8Array,
+  code: string,
+  message = 'malformed message',
+): T {
+  const result = schema.safeParse(parseJsonOrNull(decodeUtf8(bytes)));
+  if (!result.success) throw new DecodeError(code, message);
+  return result.data;
+}

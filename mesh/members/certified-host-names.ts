@@ -67,6 +67,11 @@ export class CertifiedHostNames {
     return this.#labels.get(peer) ?? null;
   }
 
+  /** Returns the host name, or else the peer name. Unlike a nickname, it is safe in a command. */
+  labelOf(peer: PeerName): string {
+    return this.nameOf(peer) ?? formatPeerName(peer);
+  }
+
   /** Returns the member that has this host name, or null if there is none. */
   peerNamed(label: string): PeerName | null {
     return this.#claims.get(label)?.name ?? null;

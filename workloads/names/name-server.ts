@@ -17,7 +17,6 @@ import {
   cidrCovers,
   formatCidr,
   type Ip,
-  isIpv6,
   joinHostPort,
   parseCidr,
   parseIp,
@@ -127,7 +126,7 @@ export class NameServer {
     const { ipam, nameRegistry } = this.#context;
     if (ipam?.client.findOwner(address) || isLoopback({ kind: 'tcp', host: address, port: 0 }))
       return true;
-    const name = toReverseLookupName({ type: isIpv6(address) ? 'AAAA' : 'A', data: address });
+    const name = toReverseLookupName(address);
     return [...nameRegistry.table.lookUpReverse(name)].length > 0;
   }
 

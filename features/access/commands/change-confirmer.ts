@@ -6,10 +6,9 @@
 
 import { setTimeout as delay } from 'node:timers/promises';
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
-import { DecodeError } from '../../../lib/core/errors.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import { parseOrNull } from '../../../lib/core/untrusted-text.ts';
+import { decodeJson } from '../../../lib/core/schemas.ts';
 import type { GossipSender } from '../../../mesh/gossip/gossip-channel.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import type { AccessContext } from '../context.ts';
@@ -30,11 +29,8 @@ const messageSchema = z.union([
 type Message = z.infer<typeof messageSchema>;
 
 /** @throws {DecodeError} If the payload is neither a question nor an answer. */
-export function decodeConfirmationMessage(payload: Uint8Array): Message {
-  const { data } = messageSchema.safeParse(parseOrNull(JSON.parse, decodeUtf8(payload)));
-  if (data === undefined) throw new DecodeError('confirmation-message', 'malformed message');
-  return data;
-}
+export const decodeConfirmationMessage = (payload: Uint8Array): Message =>
+  decodeJson(messageSchema, payload, 'confirmation-message');
 
 export class ChangeConfirmer {
   readonly #context: AccessContext;

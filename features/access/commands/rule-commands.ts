@@ -9,7 +9,7 @@ import type {
 } from '../../../lib/api/allow-and-route-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import { commitChanges, noteChange } from '../../../lib/core/io/commit-barrier.ts';
-import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import { formatPortRange, type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import { getHostIdentity, listHostEntries, type WithDns } from '../context.ts';
 import { type CommandContext, KnownTargets } from '../explain/known-targets.ts';
 import { judgePorts } from '../explain/shared-facts.ts';
@@ -26,7 +26,6 @@ import {
   formatAllowCommand,
   formatAllowRule,
   formatCanonicalRule,
-  formatPortRange,
   formatRuleFile,
   formatRuleFileLine,
   isFlatRule,

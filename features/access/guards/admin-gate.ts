@@ -19,7 +19,7 @@ import { TRAFFIC_LIMITED } from '../../../lib/health/problems.ts';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
 import type { AccessContext } from '../context.ts';
 import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.ts';
-import { IP_PROTOCOLS, listOpenings } from './openings.ts';
+import { listOpenings, PROTOCOL_NUMBERS } from './openings.ts';
 
 interface AdminGateContext extends AccessContext {
   readonly authority: PolicyAuthority;
@@ -102,7 +102,7 @@ export class AdminGate {
     const { grants } = authority.members;
     const isWorker = grants.byWorker.has(hosts.from) && !grants.has(hosts.from, EVERY_SUBJECT);
     if (!isWorker || !this.listClosedHosts().includes(hosts.to)) return null;
-    const attempt = { worker: hosts.from, to, protocol: IP_PROTOCOLS[protocol], port };
+    const attempt = { worker: hosts.from, to, protocol: PROTOCOL_NUMBERS[protocol], port };
     const openings = listOpenings(hosts.to, grants, this.#context).filter((each) =>
       admitsAttempt(each, attempt),
     );

@@ -13,8 +13,8 @@ import {
   networkSubject,
 } from '../../../lib/core/grant.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   cidrCovers,
   cidrsOverlap,
   getCidrBounds,
@@ -340,7 +340,7 @@ export class GrantService {
 
   /** The name is pasted into commands, so an uncertified nickname will not do. */
   #nameOf(host: PeerName): string {
-    return this.#authority.members.hostNames.nameOf(host) ?? formatPeerName(host);
+    return this.#authority.members.hostNames.labelOf(host);
   }
 }
 
@@ -359,6 +359,6 @@ function excludeCidrs(network: Cidr, holes: readonly Cidr[]): Cidr[] {
 }
 
 const isRefused = ({ workers, cidrs }: GuardedGroup, host: PeerName, address: Ip | null): boolean =>
-  address !== null && !workers.includes(host) && cidrs.some((cidr) => cidrContains(cidr, address));
+  address !== null && !workers.includes(host) && anyCidrContains(cidrs, address);
 
 const refusal = (text: string): RequestError => new RequestError('grant-refused', text, 409);

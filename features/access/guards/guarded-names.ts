@@ -24,7 +24,7 @@ import {
 } from '../../../lib/core/domain-name.ts';
 import { derive, deriveEach, Memory } from '../../../lib/core/facts.ts';
 import { coversSubject, EVERY_SUBJECT, networkSubject } from '../../../lib/core/grant.ts';
-import { type Cidr, cidrContains, type Ip, isIpv6, parseIpOrNull } from '../../../lib/core/ip.ts';
+import { type Cidr, cidrContains, type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { hostHolder } from '../../../mesh/members/grants.ts';
 import type { NetworkMembership } from '../../../mesh/members/network-membership.ts';
@@ -174,7 +174,7 @@ export class GuardedNames {
       // An admin can give the name to the address of a worker's workload.
       const owners = entries
         .filter((entry) => isAdmins(entry) && isAddressRecord(entry) && isFree(entry.data as Ip))
-        .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry))])
+        .flatMap((entry) => [...this.#table.lookUpReverse(toReverseLookupName(entry.data))])
         .filter((entry) => !isStatic(entry));
       const running = [...entries, ...owners].map(({ origin }) => origin);
       return [...new Set([...running, ...(placed.get(subject) ?? []).map(({ host }) => host)])]
@@ -248,7 +248,7 @@ export class GuardedNames {
 
   /** Returns the names that admins have given to an address. */
   #listAdminNames(address: Ip, withheld: readonly GuardedAddress[]): string[] {
-    const reverse = toReverseLookupName({ type: isIpv6(address) ? 'AAAA' : 'A', data: address });
+    const reverse = toReverseLookupName(address);
     return [
       ...[...this.#table.lookUpReverseWithHidden(reverse)]
         .filter(({ origin }) => this.#isAdmin(origin))

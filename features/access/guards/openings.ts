@@ -6,7 +6,7 @@
 import type { Opening } from '../../../fastdp/gate/gate-table.ts';
 import { NON_PUBLIC_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
 import { networkSubject } from '../../../lib/core/grant.ts';
-import { type Ip, parseCidr, toHostCidr } from '../../../lib/core/ip.ts';
+import { IP_PROTOCOLS, type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { Grants } from '../../../mesh/members/grants.ts';
 import {
@@ -16,7 +16,7 @@ import {
   listHostEntries,
 } from '../context.ts';
 
-export const IP_PROTOCOLS = { TCP: 6, UDP: 17, SCTP: 132 } as const;
+export const PROTOCOL_NUMBERS = { TCP: 6, UDP: 17, SCTP: 132 } as const;
 const INTERNET = ['0.0.0.0/0', '2000::/3'].map(parseCidr);
 
 export interface ExplainedOpening extends Opening {
@@ -40,12 +40,16 @@ export function listOpenings(
     const own = (names?.server.redirector.exclusive ?? []).flatMap(({ address, protocol }) =>
       protocol === transport && addresses.has(address as Ip) ? (address as Ip) : [],
     );
-    const protocol = transport === 'udp' ? IP_PROTOCOLS.UDP : IP_PROTOCOLS.TCP;
+
     return {
       reason: "a host's DNS port is open unless another DNS server uses it",
       isUncertain: !isLocal,
       addresses: isLocal ? new Set(own) : addresses,
-      ports: { protocol, first: dnsPort as number, last: dnsPort as number },
+      ports: {
+        protocol: IP_PROTOCOLS[transport],
+        first: dnsPort as number,
+        last: dnsPort as number,
+      },
     };
   });
   const networks = (facts.closedNetworks.value.get(admin) ?? []).map((network) => ({
@@ -63,13 +67,12 @@ export function listOpenings(
     .filter(({ address }) => isGatewayFor(admin, address, facts))
     .map((network) => ({ reason: 'the destination is in an approved route', networks: [network] }));
   const published = facts.publications.value.flatMap(({ server, target, address }) => {
-    const protocol = target.ports.protocol === 'tcp' ? IP_PROTOCOLS.TCP : IP_PROTOCOLS.UDP;
-    const ports = { ...target.ports, protocol };
-    const inWorkload = hostDeps.ipv6Mapping
-      .withDerived(address ? [toHostCidr(address)] : [])
-      .map((cidr) => cidr.address);
+    const ports = { ...target.ports, protocol: IP_PROTOCOLS[target.ports.protocol] };
+    const inWorkload = hostDeps.ipv6Mapping.withDerivedAddress(address);
     const opening = {
-      ...{ reason: 'the port is published', workers: [server.host], ports },
+      reason: 'the port is published',
+      workers: [server.host],
+      ports,
       addresses: target.workload === undefined ? addresses : new Set(inWorkload),
       published: target.workload === undefined ? 'host' : 'workload',
     } as const;
@@ -85,9 +88,7 @@ export function listOpenings(
   return [...dns, ...networks, ...routes, ...published, ...(isExitNode ? [exit] : [])];
 }
 
-function listAnnounced(peer: PeerName, context: AccessContext): Ip[] {
-  const cidrs = listHostEntries(context).flatMap(({ origin, data }) =>
-    origin === peer ? toHostCidr(data as Ip) : [],
+const listAnnounced = (peer: PeerName, context: AccessContext): Ip[] =>
+  listHostEntries(context).flatMap(({ origin, data }) =>
+    origin === peer ? context.hostDeps.ipv6Mapping.withDerivedAddress(data as Ip) : [],
   );
-  return context.hostDeps.ipv6Mapping.withDerived(cidrs).map(({ address }) => address);
-}

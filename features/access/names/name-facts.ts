@@ -4,7 +4,7 @@ import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import { DnsNameTable } from '../../../dns/name-table.ts';
 import { toReverseLookupName } from '../../../dns/record-data.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../../lib/core/containers.ts';
-import { cidrContains, type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.ts';
+import { cidrContains, type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
@@ -82,7 +82,7 @@ export const createOfflineFacts = ({ localPeer, hostDeps }: EnforcementContext):
 });
 
 export const lookUpAddress = (data: Ip, { table }: NameFacts): DnsNameEntry[] => [
-  ...table.lookUpReverse(toReverseLookupName({ type: isIpv6(data) ? 'AAAA' : 'A', data })),
+  ...table.lookUpReverse(toReverseLookupName(data)),
 ];
 
 /** Returns the hosts that have an address or run its workload or VM, or else its gateways. */

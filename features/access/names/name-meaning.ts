@@ -12,7 +12,7 @@ import { EXPOSED_HOST_OWNER_ID } from '../../../ipam/allocator-types.ts';
 import { memoise } from '../../../lib/core/caches.ts';
 import { EXTERNAL_ADDRESS_ID, HOST_DNS_PSEUDO_CONTAINER_ID } from '../../../lib/core/containers.ts';
 import { nameSuffixOf } from '../../../lib/core/domain-name.ts';
-import { type Cidr, type Ip, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
+import { type Cidr, type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
@@ -174,11 +174,7 @@ export const listAddresses = (
 ): Ip[] => [...new Set(entries.flatMap(addressesByEntry(mapping)))];
 
 const addressesByEntry = memoise((mapping: Ipv4ToIpv6Mapping) =>
-  memoise(({ data }: DnsNameEntry): readonly Ip[] => {
-    const address = parseIpOrNull(data);
-    const cidrs = address === null ? [] : mapping.withDerived([toHostCidr(address)]);
-    return cidrs.map((cidr) => cidr.address);
-  }),
+  memoise(({ data }: DnsNameEntry) => mapping.withDerivedAddress(parseIpOrNull(data))),
 );
 
 export const isDnsNameChosenByVm = ({ containerId }: DnsNameEntry): boolean => isVmId(containerId);

@@ -6,6 +6,7 @@ import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
 import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import type { Fact } from '../../../lib/core/facts.ts';
 import {
+  anyCidrContains,
   type Cidr,
   cidrContains,
   formatCidr,
@@ -223,7 +224,7 @@ export class RuleEvaluator {
     return (
       endpoint === ANY_SOURCE_KEYWORD ||
       addresses.has(address) ||
-      networks.some((network) => cidrContains(network, address))
+      anyCidrContains(networks, address)
     );
   }
 
@@ -275,7 +276,7 @@ export class RuleEvaluator {
       this.publishedPortsOf(destination).some(({ ports }) =>
         sharePorts(ports, { protocol, first: port, last: port }),
       ) &&
-      !this.published.nonClients.some((network) => cidrContains(network, from));
+      !anyCidrContains(this.published.nonClients, from);
     return { rules, allowing, isPublished, isAllowed: isOpen || isPublished };
   }
 

@@ -4,11 +4,11 @@
  */
 
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8 } from '../../../lib/core/bytes.ts';
-import { DecodeError } from '../../../lib/core/errors.ts';
+import { encodeUtf8 } from '../../../lib/core/bytes.ts';
 import { createFactMap, derive, type Fact } from '../../../lib/core/facts.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
+import { decodeJson } from '../../../lib/core/schemas.ts';
 import { sh } from '../../../lib/core/shell.ts';
 import { isSafeWord } from '../../../lib/core/untrusted-text.ts';
 import { HOST_RECORD_TYPE, type RecordPubSub } from '../../../mesh/records/signed-record.ts';
@@ -91,19 +91,13 @@ export class NoticeExchange {
 }
 
 /** @throws {DecodeError} If the record is malformed. */
-export function decodeRuleNameNotices(content: Uint8Array): RuleNameNotice[] {
-  try {
-    return z
-      .array(noticeSchema)
-      .max(NAME_NOTICES_PER_RECORD)
-      .parse(JSON.parse(decodeUtf8(content)));
-  } catch {
-    throw new DecodeError(
-      'record-invalid',
-      'a peer sent a malformed list of DNS names for access rules',
-    );
-  }
-}
+export const decodeRuleNameNotices = (content: Uint8Array): RuleNameNotice[] =>
+  decodeJson(
+    z.array(noticeSchema).max(NAME_NOTICES_PER_RECORD),
+    content,
+    'record-invalid',
+    'a peer sent a malformed list of DNS names for access rules',
+  );
 
 /**
  * Describes a warning. Its advice never removes a rule, which may protect other targets too, nor a

@@ -12,6 +12,7 @@ import { RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   formatCidr,
+  formatPortRange,
   type Ip,
   networkOf,
   parseCidr,
@@ -136,9 +137,6 @@ function parsePorts(text: string, target: string): AllowRule['ports'] {
     `expected a port like 5432, 53/udp or 8000-8010 in "${truncateForErrorMessage(target)}"`,
   );
 }
-
-export const formatPortRange = ({ first, last }: NonNullable<AllowRule['ports']>): string =>
-  first === last ? `${first}` : `${first}-${last}`;
 
 /** Returns a rule's canonical text, such as `web [db]:5432/TCP`. Equal rules have the same text. */
 export const formatCanonicalRule = memoise(

@@ -35,7 +35,12 @@ import {
   OIF,
   toIndexKey,
 } from '../../../host/firewall/nft-table-spec.ts';
-import { drop, fromLocalBridge, PRIORITY_IS } from '../../../host/firewall/rule-syntax.ts';
+import {
+  drop,
+  familyKeyword,
+  fromLocalBridge,
+  PRIORITY_IS,
+} from '../../../host/firewall/rule-syntax.ts';
 import { OVERLAY_INTERFACE_GROUP } from '../../../host/linux/interface-names.ts';
 import {
   OVERLAY_INTERFACE_NAME_PREFIX,
@@ -44,13 +49,15 @@ import {
 import { memoise } from '../../../lib/core/caches.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   FAMILIES,
   type Family,
   formatCidr,
+  formatPortRange,
   type Ip,
   ipFamily,
+  selectFamily,
 } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { isDnsNameChosenByVm } from '../names/name-meaning.ts';
@@ -61,7 +68,6 @@ import {
   type AllowRule,
   type AllowRuleIdentity,
   ANY_SOURCE_KEYWORD,
-  formatPortRange,
   isNamedEndpoint,
   MAX_RULES,
   parseEndpointCidr,
@@ -158,10 +164,9 @@ const ALWAYS = [
   'ip6 daddr ff02::3-ffff:: ip6 daddr != { ff02::6a, ff02::1:ff00:0/104, ff05::2 } accept',
 ];
 
-const ipKeyword = (family: Family): string => (family === 4 ? 'ip' : 'ip6');
 /** Generates one nftables rule for each IP family. */
 const perFamily = (rule: (ip: string, family: Family) => string): string[] =>
-  FAMILIES.map((family) => rule(ipKeyword(family), family));
+  FAMILIES.map((family) => rule(familyKeyword(family), family));
 const hashes = new LRUCache<string, string>({
   max: MAX_CACHED_NAMES,
   memoMethod: (text) => hashForNftName(text).slice(0, 12),
@@ -210,9 +215,7 @@ export function compileAllowTables(
 ): readonly NftTableSpec[] {
   const isInOverlay = new Map<Ip, boolean>();
   const isOverlayAddress = (address: Ip): boolean =>
-    isInOverlay.getOrInsertComputed(address, () =>
-      state.overlay.some((subnet) => cidrContains(subnet, address)),
-    );
+    isInOverlay.getOrInsertComputed(address, () => anyCidrContains(state.overlay, address));
   const evaluator = selectLocalRules(all, state, isOverlayAddress);
   const { namedSources, namedTargets } = evaluator;
   // No local port may use the address of any rule's source, wherever that rule's target runs.
@@ -338,7 +341,7 @@ function remoteVmAddresses(
 }
 
 const matchNetwork = (network: Cidr): string =>
-  `${ipKeyword(ipFamily(network.address))} daddr ${formatCidr(network)}`;
+  `${familyKeyword(ipFamily(network.address))} daddr ${formatCidr(network)}`;
 
 /**
  * Builds the nftables chains that are needed in both the `inet` table and the `bridge` table. There
@@ -424,10 +427,8 @@ function acceptPublishedPorts(evaluator: RuleEvaluator, identity: AllowRuleIdent
   return [...groups.values()].map((group) => {
     const { address, ports } = group[0] as PublishedTarget;
     const family = ipFamily(address);
-    const ip = ipKeyword(family);
-    const nonClients = formatUniqueSubnets(
-      evaluator.published.nonClients.filter((network) => ipFamily(network.address) === family),
-    );
+    const ip = familyKeyword(family);
+    const nonClients = formatUniqueSubnets(selectFamily(family, evaluator.published.nonClients));
     const ranges = new Set(group.map((each) => formatPortRange(each.ports)));
     return `${ip} daddr ${address} ${ports.protocol.toLowerCase()} dport { ${[...ranges].join(', ')} } ${ip} saddr != { ${nonClients.join(', ')} } accept`;
   });

@@ -6,7 +6,13 @@
  * because it stands for the allocated address at the same offset: 10.53.4.7 for 10.37.4.7.
  */
 import { sha256TruncatedTo64Bits } from '../../../lib/core/crypto/digest.ts';
-import { type Cidr, cidrContains, cidrsOverlap, type Ip, parseCidr } from '../../../lib/core/ip.ts';
+import {
+  anyCidrContains,
+  type Cidr,
+  cidrsOverlap,
+  type Ip,
+  parseCidr,
+} from '../../../lib/core/ip.ts';
 import { formatIpv4, type Ipv4, toIpv4 } from '../../../lib/core/numeric-ipv4.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import type { AddressPool } from '../address-pool.ts';
@@ -93,7 +99,7 @@ function findKnownSubnet(network: string, input: SubnetChoiceInput): Cidr | null
   const isUsable = ({ kind, subnet }: SubnetClaim): boolean =>
     kind === 'automatic' &&
     subnet.prefixLength === getPrefixLength(universe) &&
-    AUTOMATIC_RANGES.some((range) => cidrContains(range, subnet.address)) &&
+    anyCidrContains(AUTOMATIC_RANGES, subnet.address) &&
     !taken.some((claim) => cidrsOverlap(claim.subnet, subnet)) &&
     listOwnedParts(subnet, input).some(({ known }) => known);
   const best = claims

@@ -88,7 +88,7 @@ export class NetworkCoordinator {
       listDnsNames: (peer, data) =>
         names === null
           ? []
-          : [...names.table.lookUpReverse(toReverseLookupName({ type: 'A', data }))]
+          : [...names.table.lookUpReverse(toReverseLookupName(data))]
               .filter(({ origin }) => origin === peer)
               .map(({ hostname }) => stripDnsDomain(hostname, names.domain)),
     });

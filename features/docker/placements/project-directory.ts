@@ -3,10 +3,9 @@
  * includes the services that are only on Docker's own networks. Source: spec/protocol.md 8.2.
  */
 import * as z from 'zod';
-import { decodeUtf8, encodeUtf8, equalBytes } from '../../../lib/core/bytes.ts';
-import { DecodeError } from '../../../lib/core/errors.ts';
+import { encodeUtf8, equalBytes } from '../../../lib/core/bytes.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
+import { decodeJson } from '../../../lib/core/schemas.ts';
 import type { RecordStore } from '../../../mesh/records/record-store.ts';
 import { HOST_RECORD_TYPE, MAX_RECORD_CONTENT_BYTES } from '../../../mesh/records/signed-record.ts';
 import { SERVICE_NAME } from '../state.ts';
@@ -24,11 +23,8 @@ const copies = z.array(
 export type ProjectCopy = z.infer<typeof copies>[number];
 
 /** @throws {DecodeError} `record-invalid` */
-export function decodeProjectCopies(content: Uint8Array): ProjectCopy[] {
-  const { data } = copies.safeParse(parseJsonOrNull(decodeUtf8(content)));
-  if (data === undefined) throw new DecodeError('record-invalid', 'not a list of projects');
-  return data;
-}
+export const decodeProjectCopies = (content: Uint8Array): ProjectCopy[] =>
+  decodeJson(copies, content, 'record-invalid', 'not a list of projects');
 
 /** Leaves out the last projects if the record would be too large. */
 export function encodeProjectCopies(all: readonly ProjectCopy[]): Uint8Array {

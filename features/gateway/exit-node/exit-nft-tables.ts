@@ -12,19 +12,20 @@ import {
   stage,
 } from '../../../host/firewall/layout.ts';
 import type { NftChains, NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
-import { drop } from '../../../host/firewall/rule-syntax.ts';
+import { drop, familyKeyword, matchNetworks } from '../../../host/firewall/rule-syntax.ts';
 import { PRIVATE_NETWORKS } from '../../../host/firewall/ruleset-input.ts';
 import { NODE_VETH } from '../../../host/linux/interface-names.ts';
 import { listMeshSourcePorts } from '../../../host/linux/underlay-routes.ts';
 import { EXIT_NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
-import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import {
   type Cidr,
   type Endpoint,
   type Family,
+  IP_PROTOCOLS,
   type Ip,
   ipFamily,
   parseCidr,
+  selectFamily,
 } from '../../../lib/core/ip.ts';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
 import {
@@ -75,14 +76,12 @@ export interface ExitPlan {
   readonly exitAddresses: readonly Ip[];
 }
 
-const KEYWORDS = { 4: 'ip', 6: 'ip6' } as const;
-const TCP = 6;
-const UDP = 17;
+const { tcp: TCP, udp: UDP } = IP_PROTOCOLS;
 const TCP_OR_UDP = `meta l4proto { ${TCP}, ${UDP} }`;
 
 export const buildExitTables = (plan: ExitPlan): NftTableSpec[] =>
   plan.families.map((family) => ({
-    family: KEYWORDS[family],
+    family: familyKeyword(family),
     name: EXIT_NFT_TABLE,
     sets: {},
     chains: {
@@ -98,9 +97,9 @@ export const buildExitTables = (plan: ExitPlan): NftTableSpec[] =>
  */
 export const buildExitGuardRules = (plan: ExitPlan): FlushGuardRule[] =>
   plan.families.flatMap((family) => {
-    const toInternet = EXIT_NODE_BYPASS_NETWORKS.filter(
-      ({ address }) => ipFamily(address) === family,
-    ).flatMap((network) => matchDestination(network, '!='));
+    const toInternet = selectFamily(family, EXIT_NODE_BYPASS_NETWORKS).flatMap((network) =>
+      matchDestination(network, '!='),
+    );
     const leaks = [
       ...[TCP, UDP].flatMap((protocol) =>
         [53, 853].map((port) => [...matchProtocol(protocol), ...matchDestinationPort(port)]),
@@ -127,9 +126,7 @@ const perNetwork = (
   networks: readonly Cidr[],
   action: string,
 ): string[] =>
-  formatUniqueSubnets(networks.filter(({ address }) => ipFamily(address) === family)).map(
-    (network) => `${KEYWORDS[family]} ${field} ${network} ${action}`,
-  );
+  matchNetworks(field, selectFamily(family, networks)).map((match) => `${match} ${action}`);
 
 /** Matches the queries of uplink-dns-lookup.ts. Setting the mark requires privileges. */
 const matchPeerLookup = ({ routerUid }: ExitPlan): string =>
@@ -140,7 +137,7 @@ const matchPeerLookup = ({ routerUid }: ExitPlan): string =>
  * it forwards use the exit node. Source: Tailscale's net/tsaddr.
  */
 const matchMagicDns = (family: Family): string =>
-  `oifname "tailscale*" ${KEYWORDS[family]} daddr ${family === 4 ? '100.100.100.100' : 'fd7a:115c:a1e0::53'}`;
+  `oifname "tailscale*" ${familyKeyword(family)} daddr ${family === 4 ? '100.100.100.100' : 'fd7a:115c:a1e0::53'}`;
 
 function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
   const { via, bridge, internalNetworks, routerUid, firstEphemeralPort } = plan;
@@ -156,7 +153,7 @@ function leakFilterChains(family: Family, plan: ExitPlan): NftChains {
   );
   const meshTcp = plan.peerEndpoints
     .filter(({ ip }) => ipFamily(ip) === family)
-    .map(({ ip, port }) => `${KEYWORDS[family]} daddr ${ip} tcp dport ${port}`);
+    .map(({ ip, port }) => `${familyKeyword(family)} daddr ${ip} tcp dport ${port}`);
   const mesh = [...meshUdp, `tcp dport ${DEFAULT_MESH_PORT}`, ...meshTcp];
   return {
     // This chain runs after source NAT. Locally generated packets have no input interface.

@@ -1,7 +1,7 @@
 /** Collects the offers of the network's exit nodes, and publishes this host's own. */
 import { isDeepStrictEqual } from 'node:util';
 import { createFactMap, untracked } from '../../../lib/core/facts.ts';
-import { cidrContains, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
+import { anyCidrContains, type Ip, isLoopbackIp, selectFamily } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
 import { type GatewayContext, listExposedCidrs } from '../context.ts';
@@ -37,12 +37,9 @@ function listOwnAddresses(context: GatewayContext): Ip[] {
   const { ip, netns } = context.hostDeps;
   const overlay = listExposedCidrs(context);
   if (overlay.length === 0) return [];
-  const publicAddresses = ip
-    .links(netns.host, 'paths')
-    .flatMap(({ addresses }) => addresses)
-    .filter(({ address }) => !isIpv6(address) && !address.startsWith('127.'))
-    .filter(
-      ({ address }) => !EXIT_NODE_BYPASS_NETWORKS.some((network) => cidrContains(network, address)),
-    );
+  const own = ip.links(netns.host, 'paths').flatMap(({ addresses }) => addresses);
+  const publicAddresses = selectFamily(4, own).filter(
+    ({ address }) => !isLoopbackIp(address) && !anyCidrContains(EXIT_NODE_BYPASS_NETWORKS, address),
+  );
   return [...new Set([...overlay, ...publicAddresses].map(({ address }) => address))];
 }

@@ -3,7 +3,7 @@
 import { NO_EXIT_NODE } from '../../../lib/api/allow-and-route-endpoints.ts';
 import type { Clock } from '../../../lib/core/clock.ts';
 import { hasPassed } from '../../../lib/core/io/deadlines.ts';
-import { type Cidr, cidrContains, type Ip } from '../../../lib/core/ip.ts';
+import { anyCidrContains, type Cidr, type Ip } from '../../../lib/core/ip.ts';
 import { sh } from '../../../lib/core/shell.ts';
 
 /**
@@ -90,7 +90,7 @@ export function decideExit(observation: ExitNodeObservation): ExitDecision {
   if (offeredAddresses.length === 0) return BLOCKS.withdrawn;
   const via = offeredAddresses.find(
     (address) =>
-      overlayCidrs.some((cidr) => cidrContains(cidr, address)) &&
+      anyCidrContains(overlayCidrs, address) &&
       overlayCidrs.every((cidr) => cidr.address !== address),
   );
   return via === undefined ? BLOCKS.otherSubnet : { via };

@@ -15,7 +15,7 @@
 import type { LanProber } from '../../../host/linux/lan-prober.ts';
 import type { LinkState } from '../../../host/linux/link-state.ts';
 import { cidrContains, type Ip, isIpv6 } from '../../../lib/core/ip.ts';
-import { formatMac, parseMac } from '../../../lib/core/mac.ts';
+import { formatMac, MAC_ADDRESS, parseMac } from '../../../lib/core/mac.ts';
 import { formatPeerName } from '../../../lib/core/peer-name.ts';
 import type { ArpReply } from '../../../lib/sys/ethernet/arp-probe.ts';
 import { type Gateway, MAX_NEIGHBOURS, MAX_SAME_LAN, type Offer } from '../route-record.ts';
@@ -31,7 +31,6 @@ export const OTHER_LAN_ROUNDS = 60;
 const IDLE_ROUNDS = 2;
 /** Maximum number of other gateways to query in each round. */
 const MAX_GATEWAYS = 32;
-const ETHERNET_MAC = /^([\da-f]{2}:){5}[\da-f]{2}$/;
 
 export interface LanMonitorInput {
   /** The interface through which this host reaches the network. */
@@ -49,7 +48,7 @@ type ArpTarget = Pick<ArpReply, 'address'> & Partial<ArpReply>;
 /** Returns the interface's address from which ARP can ask for `target`, if there is one. */
 function findSender(link: LanMonitorInput['link'], target: Ip): Ip | undefined {
   // Interfaces such as WireGuard's have no MAC address, and do not use ARP.
-  if (isIpv6(target) || !ETHERNET_MAC.test(link.mac)) return undefined;
+  if (isIpv6(target) || !MAC_ADDRESS.test(link.mac)) return undefined;
   return link.addresses.find((own) => own.address !== target && cidrContains(own, target))?.address;
 }
 
@@ -143,7 +142,7 @@ export class LanMonitor {
       witness === undefined
         ? [...new Set(known)].slice(0, 2 * MAX_NEIGHBOURS).map((address) => ({ address }))
         : [witness];
-    const ethernetNics = nics.filter(({ mac }) => ETHERNET_MAC.test(mac));
+    const ethernetNics = nics.filter(({ mac }) => MAC_ADDRESS.test(mac));
     this.#sendArpRequests(link, [
       ...ethernetNics.map(({ address, mac }) => ({ address, mac: parseMac(mac) })),
       ...machines,

@@ -9,7 +9,13 @@ import type { LinkState } from '../../../host/linux/link-state.ts';
 import { NFT_TABLE } from '../../../lib/api/host-resource-names.ts';
 import { nextBackoffMs } from '../../../lib/core/backoff.ts';
 import { announce, dependOn, derive } from '../../../lib/core/facts.ts';
-import { cidrContains, type Ip, ipFromBytes, parseCidr } from '../../../lib/core/ip.ts';
+import {
+  anyCidrContains,
+  cidrContains,
+  type Ip,
+  ipFromBytes,
+  parseCidr,
+} from '../../../lib/core/ip.ts';
 import { Errno } from '../../../lib/sys/libc.ts';
 import { hasErrno } from '../../../lib/sys/netlink/netlink.ts';
 import type { GatewayContext } from '../context.ts';
@@ -221,7 +227,7 @@ export class LanSurvey {
     const cached = this.#prober
       .neighbours(link.name)
       .filter(({ address }) => !ignored.includes(address))
-      .filter(({ address: ip }) => isInside(ip) || link.addresses.some((a) => cidrContains(a, ip)));
+      .filter(({ address: ip }) => isInside(ip) || anyCidrContains(link.addresses, ip));
     const neighbours = this.#trackMachines(network, cached);
     const candidates = [...new Set([...known, ...(suggested ?? []), ...neighbours])].filter(
       (address) => isInside(address) && !gatewayAddresses.includes(address),

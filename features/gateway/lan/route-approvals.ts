@@ -113,7 +113,7 @@ export class RouteApprovals {
       );
       // The gateway's name is printed in a command that the user may paste into a root shell.
       return {
-        gateway: members.hostNames.nameOf(name) ?? formatPeerName(name),
+        gateway: members.hostNames.labelOf(name),
         isOffered,
         approvedBy: approval === undefined ? null : nicknameOf(approval.author as PeerName),
       };

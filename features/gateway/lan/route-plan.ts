@@ -15,16 +15,16 @@ import { EXIT_ROUTE, type ReturnRoute } from '../../../lib/api/allow-and-route-e
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   cidrCovers,
   cidrsOverlap,
   formatCidr,
   type Ip,
-  isIpv6,
   isLinkLocal,
   networkOf,
   parseCidr,
+  selectFamily,
 } from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import { type Fix, fixByRunning, type Problem } from '../../../lib/core/problem.ts';
@@ -120,9 +120,9 @@ export function planRoutes(snapshot: RouteSnapshot): RoutePlan {
   const statuses = snapshot.networks.map((network) =>
     planNetwork(network, unmasqueraded, snapshot),
   );
-  const clientNetworks = [...host.exposedCidrs, ...snapshot.dockerAddresses]
-    .filter(({ address }) => !isIpv6(address))
-    .map(networkOf);
+  const clientNetworks = selectFamily(4, [...host.exposedCidrs, ...snapshot.dockerAddresses]).map(
+    networkOf,
+  );
   const routes = planKernelRoutes(statuses, snapshot);
   const routing = {
     // The host's own routes to parts of these networks still take precedence.
@@ -174,7 +174,7 @@ function planNetwork(
   if (consent !== 'used') return { ...common, kind: consent };
   if (host.exposedCidrs.length === 0) return { ...common, kind: 'no-address' };
   const isOnLink = (address: Ip): boolean =>
-    host.exposedCidrs.some((cidr) => cidrContains(cidr, address)) &&
+    anyCidrContains(host.exposedCidrs, address) &&
     host.exposedCidrs.every((cidr) => cidr.address !== address);
   for (const candidate of available) {
     const via = candidate.addresses.find(isOnLink);

@@ -64,3 +64,11 @@ export const formatNow = (): string => new Date().toISOString().replace(/\.\d+Z$
 
 export const podsPath = (namespace: string): string =>
   `/api/v1/namespaces/${encodeURIComponent(namespace)}/pods`;
+
+export const isConditionTrue = (
+  conditions: z.infer<typeof conditionsSchema>,
+  wanted: string,
+): boolean => (conditions ?? []).some(({ type, status }) => type === wanted && status === 'True');
+
+/** The schema of labels, annotations and other optional maps of strings. */
+export const stringMapSchema = z.record(z.string(), z.string()).nullish();

@@ -11,7 +11,14 @@ import {
   parsePort,
 } from '../../../lib/api/network-policy-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
-import { type Cidr, cidrContains, type Ip, ipFamily, parseIpOrNull } from '../../../lib/core/ip.ts';
+import {
+  type Cidr,
+  cidrContains,
+  type Ip,
+  ipFamily,
+  isLoopbackIp,
+  parseIpOrNull,
+} from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import {
   type Node,
@@ -90,7 +97,7 @@ export function explainConnectionBetweenEndpoints(
   if (buildBroadcastSet(podSubnet).elements.has(pair.target)) {
     return { allowed: null, lines: ['unknown: broadcast addresses are not evaluated'] };
   }
-  if (pair.target.startsWith('127.') || pair.target === '::1') {
+  if (isLoopbackIp(pair.target)) {
     return { allowed: null, lines: ['unknown: loopback addresses are not evaluated'] };
   }
   const explanation = explainAddressPair(cluster, sources, targets, pair, port, podSubnet);

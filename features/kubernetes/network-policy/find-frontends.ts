@@ -7,6 +7,7 @@ import * as z from 'zod';
 import type { PortSpec } from '../../../lib/api/network-policy-endpoints.ts';
 import { cidrContains, type Ip, ipFamily, parseCidr, parseIpOrNull } from '../../../lib/core/ip.ts';
 import { hasStatus, type JsonClient } from '../client/client.ts';
+import { stringMapSchema } from '../client/object-fields.ts';
 import { isSubjectToPolicies, type Node, namespacedName } from './compiler/cluster-objects.ts';
 import type { ClusterState } from './compiler/cluster-state.ts';
 
@@ -61,7 +62,7 @@ const list = <T extends z.ZodType>(item: T) =>
 const metadata = z.object({
   name: z.string(),
   namespace: z.string().default(''),
-  labels: z.record(z.string(), z.string()).nullish(),
+  labels: stringMapSchema,
 });
 const portFields = { name: z.string().default(''), protocol: z.string().default('TCP') };
 

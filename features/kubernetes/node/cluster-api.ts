@@ -8,7 +8,13 @@ import * as z from 'zod';
 import { type Ip, parseIpOrNull } from '../../../lib/core/ip.ts';
 import { parseJsonOrNull } from '../../../lib/core/untrusted-text.ts';
 import { getObject, ignoreStatus, type KubernetesClient, listItems } from '../client/client.ts';
-import { BRIDGE_ADDRESS_ANNOTATION, conditionsSchema, formatNow } from '../client/object-fields.ts';
+import {
+  BRIDGE_ADDRESS_ANNOTATION,
+  conditionsSchema,
+  formatNow,
+  isConditionTrue,
+  stringMapSchema,
+} from '../client/object-fields.ts';
 import type { PasswordSecret } from '../options.ts';
 import type { StoredClusterRecord } from './address-range-reclaimer.ts';
 import { type Annotations, MORE_PEERS, peerNameSchema } from './cluster-record.ts';
@@ -38,9 +44,9 @@ const configMapSchema = z.looseObject({
   metadata: z.looseObject({
     resourceVersion: z.string(),
     uid: z.string(),
-    annotations: z.record(z.string(), z.string()).nullish(),
+    annotations: stringMapSchema,
   }),
-  data: z.record(z.string(), z.string()).nullish(),
+  data: stringMapSchema,
 });
 const serviceRangesSchema = z.object({
   items: z.array(z.object({ spec: z.object({ cidrs: z.array(z.string()) }) })),
@@ -48,8 +54,8 @@ const serviceRangesSchema = z.object({
 const sliceSchema = z.object({ endpoints: z.array(z.object({ addresses: z.array(z.string()) })) });
 const uidSchema = z.looseObject({ metadata: z.looseObject({ uid: z.string() }) });
 const secretSchema = z.looseObject({
-  metadata: z.looseObject({ annotations: z.record(z.string(), z.string()).nullish() }),
-  data: z.record(z.string(), z.string()).nullish(),
+  metadata: z.looseObject({ annotations: stringMapSchema }),
+  data: stringMapSchema,
 });
 const rotationNoteSchema = z.object({
   previousCaKey: z.string().nullable(),
@@ -188,8 +194,7 @@ export class ClusterApi {
   async hasReadyRouter(): Promise<boolean> {
     const query = { labelSelector: POD_LABEL };
     const pods = await listItems(this.#client, podSchema, '/api/v1/pods', query);
-    const conditions = pods.flatMap(({ status }) => status?.conditions ?? []);
-    return conditions.some(({ type, status }) => type === 'Ready' && status === 'True');
+    return pods.some(({ status }) => isConditionTrue(status?.conditions, 'Ready'));
   }
 
   /**

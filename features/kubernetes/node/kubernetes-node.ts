@@ -7,7 +7,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import {
-  cidrContains,
+  anyCidrContains,
   FAMILIES,
   type Family,
   type Ip,
@@ -234,7 +234,7 @@ export class KubernetesNode {
   isClusterAddress(address: Ip): boolean {
     const { nodes, pods } = this.#context.membership.nodes.addressRanges();
     const otherPods = this.#parts.secondNetwork === null ? [] : parseCidrs(pods);
-    return nodes.includes(address) || otherPods.some((range) => cidrContains(range, address));
+    return nodes.includes(address) || anyCidrContains(otherPods, address);
   }
 
   /** Adds the pod network to the status report. This may be called before `start`. */

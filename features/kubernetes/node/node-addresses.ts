@@ -7,7 +7,12 @@ import { open } from 'node:fs/promises';
 import { join } from 'node:path';
 import { errorCode } from '../../../lib/core/errors.ts';
 import { derive } from '../../../lib/core/facts.ts';
-import { type Cidr, cidrContains, isPrivateAddress, parseIpOrNull } from '../../../lib/core/ip.ts';
+import {
+  anyCidrContains,
+  type Cidr,
+  isPrivateAddress,
+  parseIpOrNull,
+} from '../../../lib/core/ip.ts';
 import { formatPeerName, type PeerName } from '../../../lib/core/peer-name.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
 import { joinLabels } from '../../../lib/core/untrusted-text.ts';
@@ -99,7 +104,7 @@ export function findAmbiguousAddresses(
     const listed = joinLabels(names.sort(), MAX_NAMED);
     if (names.length > 1) return `${ip} is shared by ${listed}, so pods on other nodes are refused`;
     const isRemote = isPrivateAddress(ip) && names.some((name) => remoteNodes.includes(name));
-    return isRemote && localSubnets.some((subnet) => cidrContains(subnet, ip))
+    return isRemote && anyCidrContains(localSubnets, ip)
       ? `${ip} is in a local subnet, but leads pods to ${listed} at another site`
       : [];
   });

@@ -6,7 +6,7 @@
  */
 
 import type { NodeRoute, NodeRoutingPlan } from '../../../host/routes/node-route-manager.ts';
-import { type Ip, ipFamily, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
+import { type Ip, ipFamily, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import { DEFAULT_MESH_PORT } from '../../../lib/core/mesh-ports.ts';
 import { isValidRemote } from '../../../mesh/topology/link-address.ts';
@@ -48,9 +48,9 @@ export function planNodeRoutes(
     const bridge = parseIpOrNull(owners[0]?.bridgeAddress ?? '');
     if (owners.length > 1 || bridge === null) return [{ address, via: null }];
     const via = ipv6Mapping
-      .withDerived([toHostCidr(bridge)])
-      .find((cidr) => ipFamily(cidr.address) === ipFamily(address));
-    return via === undefined ? [] : [{ address, via: via.address }];
+      .withDerivedAddress(bridge)
+      .find((ip) => ipFamily(ip) === ipFamily(address));
+    return via === undefined ? [] : [{ address, via }];
   });
   // The other nodes route their replies by this address, so they must be able to tell whose it is.
   const { internalIps = [], announcedIps = [] } = nodes.get(local) ?? {};

@@ -16,6 +16,7 @@ import {
   formatCidr,
   isIpv6,
   networkOf,
+  selectFamily,
 } from '../../../lib/core/ip.ts';
 import { DERIVED_IPV6_PREFIX_BITS, Ipv4ToIpv6Mapping } from '../../../lib/core/ipv6-mapping.ts';
 import type { Problem } from '../../../lib/core/problem.ts';
@@ -170,18 +171,16 @@ export function choosePodRange({ proxy, slices, taken, routes }: ClusterAddresse
     ranges
       .filter((range) => !others.some((other) => cidrsOverlap(range, other)))
       .map(formatCidr)[0];
-  const own = [...proxy.filter(isIpv4), ...widen(slices.filter(isIpv4))].map(networkOf);
+  const own = [...selectFamily(4, proxy), ...widen(selectFamily(4, slices))].map(networkOf);
   // A VPN's two /1 routes are a default route.
   const routed = [...taken, ...routes.filter(({ prefixLength }) => prefixLength > 1)];
   const ipv4 = findFree(own, taken) ?? findFree(parseCidrs(FALLBACK_RANGES), routed);
   // Pods use only one /96, which fits in any node's slice.
-  const ipv6 = [...proxy, ...slices]
-    .filter((range) => !isIpv4(range) && range.prefixLength <= DERIVED_IPV6_PREFIX_BITS)
+  const ipv6 = selectFamily(6, [...proxy, ...slices])
+    .filter((range) => range.prefixLength <= DERIVED_IPV6_PREFIX_BITS)
     .map((range) => ({ ...networkOf(range), prefixLength: DERIVED_IPV6_PREFIX_BITS }));
   return [ipv4 ?? FALLBACK_RANGES[0], findFree(ipv6, taken) ?? []].flat().join();
 }
-
-const isIpv4 = ({ address }: Cidr): boolean => !isIpv6(address);
 
 /** Guesses the cluster CIDR: the smallest network of at least the usual size around all slices. */
 function widen(slices: readonly Cidr[]): Cidr[] {

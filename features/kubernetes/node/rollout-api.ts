@@ -5,7 +5,12 @@
 
 import * as z from 'zod';
 import { type JsonClient, listItems } from '../client/client.ts';
-import { conditionsSchema, podsPath } from '../client/object-fields.ts';
+import {
+  conditionsSchema,
+  isConditionTrue,
+  podsPath,
+  stringMapSchema,
+} from '../client/object-fields.ts';
 import { NODES_PATH, POD_LABEL } from './cluster-api.ts';
 import { podUsageSchema, quantitiesSchema } from './node-capacity.ts';
 
@@ -37,7 +42,7 @@ const podFieldsSchema = z.object({
   metadata: z.object({
     name: z.string(),
     namespace: z.string(),
-    labels: z.record(z.string(), z.string()).nullish(),
+    labels: stringMapSchema,
     deletionTimestamp: z.string().nullish(),
     ownerReferences: z.array(z.object({ kind: z.string(), name: z.string() })).nullish(),
   }),
@@ -116,8 +121,7 @@ export class RolloutApi {
     const { allocatable, conditions } = nodeSchema.parse(
       await this.#client.requestJson(call),
     ).status;
-    const isReady = conditions?.find(({ type }) => type === 'Ready')?.status === 'True';
-    return { allocatable, isReady };
+    return { allocatable, isReady: isConditionTrue(conditions, 'Ready') };
   }
 
   /** Returns how long a pod must be ready before its DaemonSet counts it as available. */

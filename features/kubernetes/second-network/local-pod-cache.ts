@@ -3,7 +3,9 @@ import * as z from 'zod';
 import {
   conditionsSchema,
   getPodRuntimeUid,
+  isConditionTrue,
   STATIC_POD_UID_ANNOTATION,
+  stringMapSchema,
 } from '../client/object-fields.ts';
 import type { ReflectorSink } from '../client/reflector.ts';
 import { POD_NETWORK_ANNOTATION, type PodCondition } from '../client/second-network-annotation.ts';
@@ -16,7 +18,7 @@ export const identitySchema = z.object({
 const podSchema = z.object({
   metadata: identitySchema.extend({
     deletionTimestamp: z.string().nullish(),
-    labels: z.record(z.string(), z.string()).nullish(),
+    labels: stringMapSchema,
     annotations: z
       .object({
         [POD_NETWORK_ANNOTATION]: z.string().optional(),
@@ -127,7 +129,7 @@ export class LocalPodCache extends ObjectCache<PodObject, LocalPod> {
       isTerminating:
         /^(Succeeded|Failed)$/.test(phase) || (metadata.deletionTimestamp ?? '') !== '',
       hasStarted: phase === 'Running',
-      isReady: conditions.some(({ type, status }) => type === 'Ready' && status === 'True'),
+      isReady: isConditionTrue(conditions, 'Ready'),
       labels: new Map(Object.entries(metadata.labels ?? {})),
       condition: conditions.find(({ type }) => type === POD_NETWORK_ANNOTATION) ?? null,
     };

@@ -6,6 +6,7 @@
  * Source: spec/weave-net-2/cli.md 4 "attach options", spec/weave-net-2/docker.md 3; hosts(5).
  */
 import { WeaveError } from '../errors.ts';
+import { isLoopbackIp } from '../ip.ts';
 
 const BEGIN = '# written by weave attach: begin';
 const END = '# written by weave attach: end';
@@ -111,6 +112,6 @@ function join({ thirdPartyLines, managedLines: own, commentedOutLines }: HostsSe
  */
 function definesName(line: string, hostnames: readonly string[]): boolean {
   const [address = '', ...words] = line.replace(/#.*/, '').trim().split(/\s+/);
-  if (address.startsWith('127.') || address === '::1') return false;
+  if (isLoopbackIp(address)) return false;
   return words.some((word) => hostnames.includes(word));
 }

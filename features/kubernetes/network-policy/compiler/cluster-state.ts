@@ -14,7 +14,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { LRUCache } from 'lru-cache';
 import { announce, dependOn } from '../../../../lib/core/facts.ts';
-import { type Cidr, cidrContains, type Ip } from '../../../../lib/core/ip.ts';
+import { anyCidrContains, type Cidr, type Ip } from '../../../../lib/core/ip.ts';
 import {
   type ClusterPolicy,
   type Namespace,
@@ -323,8 +323,7 @@ export class ClusterState {
   #withPorts(apiPod: Pod): Pod {
     // Taking a local pod's address away would end its isolation, so no other node may do that.
     if (apiPod.nodeName === this.#localNode) return this.#withLocalPorts(apiPod);
-    const isInPodRange = (address: Ip): boolean =>
-      this.#podRanges.some((range) => cidrContains(range, address));
+    const isInPodRange = (address: Ip): boolean => anyCidrContains(this.#podRanges, address);
     return this.#withLocalPorts(this.#remotePorts.correct(apiPod, isInPodRange));
   }
 

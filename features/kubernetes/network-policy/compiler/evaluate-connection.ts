@@ -3,7 +3,13 @@
  * and explanations.
  */
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.ts';
-import { cidrContains, type Ip, ipFamily, parseCidr } from '../../../../lib/core/ip.ts';
+import {
+  anyCidrContains,
+  cidrContains,
+  type Ip,
+  ipFamily,
+  parseCidr,
+} from '../../../../lib/core/ip.ts';
 import type { RuleAction } from './cluster-objects.ts';
 import type { ClusterPolicyChain, NamedSet, OrderedRule, Ruleset } from './ruleset.ts';
 
@@ -78,7 +84,7 @@ function ruleMatches(
   if (peer?.kind === 'unknown-pod' && (!isIn(peer.ranges) || peer.known.some(isIn))) return false;
   if (peer?.kind === 'block') {
     if (!cidrContains(peer.cidr, other)) return false;
-    if (peer.except.some((except) => cidrContains(except, other))) return false;
+    if (anyCidrContains(peer.except, other)) return false;
     if (peer.exceptSets?.some(isIn)) return false;
     if (peer.within !== undefined && !isIn(peer.within)) return false;
   }

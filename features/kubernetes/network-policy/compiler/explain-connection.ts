@@ -3,7 +3,13 @@
  * which rule, if any, decides.
  */
 import type { ConnectionAttempt, Direction, Rule } from '../../../../host/filter/filter-rule.ts';
-import { type Cidr, cidrContains, formatCidr, type Ip } from '../../../../lib/core/ip.ts';
+import {
+  type Cidr,
+  cidrContains,
+  formatCidr,
+  formatPortRange,
+  type Ip,
+} from '../../../../lib/core/ip.ts';
 import {
   isSubjectToPolicies,
   namespacedName,
@@ -127,7 +133,7 @@ function describeRule({ peer, protocol, ports, endpoints }: Rule): string {
   }
   if (endpoints !== null) parts.push(`a named ${protocol} port`);
   else if (ports !== null) {
-    const ranges = ports.map(([first, last]) => (first === last ? `${first}` : `${first}-${last}`));
+    const ranges = ports.map(([first, last]) => formatPortRange({ first, last }));
     parts.push(`${protocol} ports ${ranges.join(', ')}`);
   } else parts.push(protocol === null ? 'any port' : `any ${protocol} port`);
   return parts.join(', ');

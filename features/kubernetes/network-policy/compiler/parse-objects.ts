@@ -5,7 +5,7 @@
  * port that contains it allows nothing.
  */
 import * as z from 'zod';
-import { type Ip, parseIpOrNull, toHostCidr } from '../../../../lib/core/ip.ts';
+import { type Ip, parseIpOrNull } from '../../../../lib/core/ip.ts';
 import type { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
 import { toSafeWord } from '../../../../lib/core/untrusted-text.ts';
 import {
@@ -163,10 +163,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
       uid: meta.uid ?? '',
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
-      bridgeAddresses:
-        bridge === null
-          ? []
-          : derivedIpv6.withDerived([toHostCidr(bridge)]).map(({ address }) => address),
+      bridgeAddresses: bridge === null ? [] : derivedIpv6.withDerivedAddress(bridge),
     };
   });
 }

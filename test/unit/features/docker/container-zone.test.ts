@@ -111,7 +111,7 @@ test('AAAA records name the same replicas as A records, within the subnet of the
     containers: ['2', '3', '9'].map((digit) => ['mail', `172.22.1.${digit}`, `mx${digit}`, 'mx']),
     unhealthy: ['172.22.1.3'],
   };
-  const reverse = toReverseLookupName({ type: 'AAAA', data: 'fd4d::2' });
+  const reverse = toReverseLookupName('fd4d::2');
   const resolve = createResolver(['mail'], world);
   assert.equal(resolve('mx.'), '172.22.1.2 172.22.1.9');
   assert.equal(resolve('mx.', 'AAAA'), 'fd4d::2');

@@ -23,7 +23,7 @@ import { EXTERNAL_ADDRESS_ID } from '../../../../lib/core/containers.ts';
 import { OwnedFact } from '../../../../lib/core/facts.ts';
 import { parseCidr, parseIp } from '../../../../lib/core/ip.ts';
 import { Ipv4ToIpv6Mapping } from '../../../../lib/core/ipv6-mapping.ts';
-import type { PeerName } from '../../../../lib/core/peer-name.ts';
+import { formatPeerName, type PeerName } from '../../../../lib/core/peer-name.ts';
 import { formatProblem } from '../../../../lib/core/problem.ts';
 import { EMPTY_ATTACH_SPEC } from '../../../../workloads/registry/workload-registry.ts';
 import { type Fake, fake, testContext } from '../../../support/context.ts';
@@ -59,7 +59,7 @@ const createContext = (members: Fake<MemberContext>): MemberContext => {
 };
 
 test('the report has the one address that the target chooses, even for a name without its grant', () => {
-  const hostNames = { nameOf: () => null, ownerOf: () => null };
+  const hostNames = { labelOf: formatPeerName, nameOf: () => null, ownerOf: () => null };
   const guard = new HostNameGuard(DOMAIN, () => hostNames);
   guard.lacksGrant.value = () => true;
   const table = new DnsNameTable(SERVER, guard);
@@ -103,7 +103,9 @@ test('a UDP publication fails while its container has no carrier, or lacks a gra
 });
 
 test('the verdict on a container that lacks a grant names the grant', () => {
-  const context = createContext({ authority: { members: { hostNames: { nameOf: () => null } } } });
+  const context = createContext({
+    authority: { members: { hostNames: { labelOf: formatPeerName } } },
+  });
   context.facts.cutOffTargets.provide(() => CUT_OFF);
   const problem = describeVerdict(publish('web'), verdictOf('target-firewall'), context);
   assert.match(formatProblem(problem), /but home has no grant for db.*weave grant home db/s);

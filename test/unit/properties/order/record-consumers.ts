@@ -113,7 +113,7 @@ function authorityOf() {
     isAdmin: true,
     hasAdminCertificate: (host: PeerName) => host < 4,
     list: () => [SELF, ...PUBLISHERS].map((name) => ({ name })),
-    hostNames: { nameOf: nicknameOf },
+    hostNames: { nameOf: nicknameOf, labelOf: nicknameOf },
     store: { acceptedKeyOf: () => null },
   };
   return { members, nicknameOf };
