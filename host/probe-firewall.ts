@@ -23,7 +23,13 @@ import { MAC_ADDRESS } from '../lib/core/mac.ts';
 import type { NftTraceEvent } from '../lib/core/nftables-types.ts';
 import type { RouteLookupPorts } from '../lib/sys/netlink/route-messages.ts';
 import {
+  type NftTableSpec,
+  renderDeleteTablesScript,
+  renderTablesScript,
+} from './firewall/nft-table-spec.ts';
+import {
   buildFirewallProbePacket,
+  buildFirewallProbeTable,
   buildProbeFrame,
   corruptTcpChecksum,
   deriveReplyFlow,
@@ -33,12 +39,11 @@ import {
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
   readPacketSourceAddress,
-  renderFirewallProbeCleanupScript,
-  renderFirewallProbeRules,
 } from './firewall/probe-packet.ts';
 import { forwardingKey } from './forwarding/ipv4-forwarding.ts';
 import type { HostDeps } from './linux/host-deps.ts';
 import type { AttachedWorkload, LinkState } from './linux/link-state.ts';
+import { PacketTracer } from './linux/packet-tracer.ts';
 import { writeTablesOnce } from './reconciler/table-writer.ts';
 
 /** The point at which a probe packet is injected. */
@@ -80,20 +85,30 @@ export async function probeFirewall(
       throw new RequestError('probe-invalid', `${from} and ${to} have different address families`);
     }
   }
-  const verdicts: PacketVerdict[] = [];
-  const families = [...new Set(queries.map(queryFamily))];
+  const tables = [...new Set(queries.map(queryFamily))].map(buildFirewallProbeTable);
+  return await withProbeTables(deps, tables, () =>
+    Array.fromAsync(queries, (query) => probe(query, topology, deps)),
+  );
+}
+
+/**
+ * Installs the tables that trace probes, for as long as `work` runs.
+ * @throws {RequestError} `packet-filter-unknown` if the kernel cannot trace packets.
+ */
+export async function withProbeTables<T>(
+  deps: HostDeps,
+  tables: readonly NftTableSpec[],
+  work: () => Promise<T>,
+): Promise<T> {
   try {
-    await writeTablesOnce(deps, families.map(renderFirewallProbeRules).join(''));
-    for (const query of queries) verdicts.push(await probe(query, topology, deps));
+    await writeTablesOnce(deps, renderTablesScript(tables));
+    return await work();
   } catch (error) {
     const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
     throw new RequestError('packet-filter-unknown', text, 503);
   } finally {
-    await writeTablesOnce(deps, families.map(renderFirewallProbeCleanupScript).join('')).catch(
-      () => {},
-    );
+    await writeTablesOnce(deps, renderDeleteTablesScript(tables)).catch(() => {});
   }
-  return verdicts;
 }
 
 const queryFamily = ({ from, to }: ProbePacket): Family =>
@@ -258,7 +273,7 @@ interface TraceResult {
 async function traceProbe(
   { device, egressDevice, destinationMac, sourceMac = PROBE_PLACEHOLDER_MAC }: InjectionPoint,
   packet: Uint8Array,
-  { packetTracer, netns }: HostDeps,
+  { netns }: HostDeps,
 ): Promise<TraceResult> {
   const isProbeStep = ({ table }: NftTraceEvent): boolean => table === FIREWALL_PROBE_NFT_TABLE;
   const endOf = (steps: readonly NftTraceEvent[]): TraceResult => {
@@ -282,24 +297,23 @@ async function traceProbe(
   // A tunnel or a PPP link has no MAC address. The kernel strips the Ethernet header for it.
   const to = MAC_ADDRESS.test(destinationMac) ? destinationMac : PROBE_PLACEHOLDER_MAC;
   const bytes = device === null ? packet : buildProbeFrame(to, sourceMac, packet);
-  const steps = await packetTracer.use(netns.host, (tracer) =>
-    tracer.trace({ bytes, device, egress: egressDevice }, (soFar) => {
-      const { end, droppedBy } = endOf(soFar);
-      return end !== null || droppedBy !== null;
-    }),
-  );
+  using tracer = new PacketTracer(netns.host);
+  const steps = await tracer.trace({ bytes, device, egress: egressDevice }, (soFar) => {
+    const { end, droppedBy } = endOf(soFar);
+    return end !== null || droppedBy !== null;
+  });
   return endOf(steps);
 }
 
 async function toVerdict(
   { end, droppedBy, isRouted }: TraceResult,
-  isReplyPacket: boolean,
+  isReply: boolean,
   { nft, netns }: HostDeps,
 ): Promise<PacketVerdict> {
   if (end !== null) return { refusal: null, source: readPacketSourceAddress(end) };
-  if (droppedBy === null) {
-    return { refusal: { isReply: isReplyPacket, chain: null, rule: null, isRouted }, source: null };
-  }
-  const location = await nft.describeRule(netns.host, droppedBy);
-  return { refusal: { isReply: isReplyPacket, ...location, isRouted }, source: null };
+  const location =
+    droppedBy === null
+      ? { chain: null, rule: null }
+      : await nft.describeRule(netns.host, droppedBy);
+  return { refusal: { isReply, ...location, isRouted }, source: null };
 }

@@ -18,7 +18,8 @@ import {
 } from '../../lib/core/ip.ts';
 import { parseMac } from '../../lib/core/mac.ts';
 import { PROBE_CHAIN_PRIORITIES } from './layout.ts';
-import { dropUncounted } from './rule-syntax.ts';
+import type { NftChains, NftTableSpec } from './nft-table-spec.ts';
+import { dropUncounted, familyKeyword } from './rule-syntax.ts';
 
 /**
  * The values that identify a packet as a firewall probe. They are stored in the IPv4 ID field or
@@ -36,7 +37,6 @@ const TTL = 2;
 export const PROBE_PLACEHOLDER_MAC = '02:57:4e:00:00:01';
 /** A destination MAC address that no interface has, so that the bridge floods the probe. */
 export const PROBE_FLOODED_MAC = '02:57:4e:00:00:02';
-const { first: FIRST, last: LAST } = PROBE_CHAIN_PRIORITIES;
 const ETHERNET_HEADER_BYTES = 14;
 
 /** Returns whether an IP packet is a probe generated on this host, possibly after forwarding. */
@@ -47,40 +47,32 @@ export function isFirewallProbePacket(packet: Buffer): boolean {
   return ttl <= TTL && Object.values<number>(PROBE_PACKET_IP_IDS).includes(id);
 }
 
-const TABLES: Readonly<Record<Family, { family: string; ttl: string; id: string }>> = {
-  4: { family: 'ip', ttl: 'ip ttl', id: 'ip id' },
-  6: { family: 'ip6', ttl: 'ip6 hoplimit', id: 'ip6 flowlabel' },
-};
+/** Returns a base chain that is named after its hook, and runs before or after all others there. */
+export const buildProbeChain = (
+  hook: string,
+  place: 'first' | 'last',
+  rules: string[],
+): NftChains => ({
+  [hook]: {
+    hook: `type filter hook ${hook} priority ${PROBE_CHAIN_PRIORITIES[place]}; policy accept;`,
+    rules,
+  },
+});
 
-export function renderFirewallProbeRules(ipFamily: Family): string {
-  const { family, ttl, id } = TABLES[ipFamily];
+export function buildFirewallProbeTable(family: Family): NftTableSpec {
+  const [ttl, id] = family === 4 ? ['ip ttl', 'ip id'] : ['ip6 hoplimit', 'ip6 flowlabel'];
   const { stops, leaves } = PROBE_PACKET_IP_IDS;
-  return `${renderFirewallProbeCleanupScript(ipFamily)}
-table ${family} ${FIREWALL_PROBE_NFT_TABLE} {
-  chain prerouting {
-    type filter hook prerouting priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${stops}, ${leaves} } meta nftrace set 1
-  }
-  chain output {
-    type filter hook output priority ${FIRST}; policy accept;
-    ${ttl} ${TTL} ${id} { ${stops}, ${leaves} } meta nftrace set 1
-  }
-  chain input {
-    type filter hook input priority ${LAST}; policy accept;
-    ${ttl} ${TTL} ${id} ${stops} ${dropUncounted('probe')}
-  }
-  chain postrouting {
-    type filter hook postrouting priority ${LAST}; policy accept;
-    ${ttl} <= ${TTL} ${id} ${stops} ${dropUncounted('probe')}
-    ${ttl} <= ${TTL} ${id} ${leaves} accept
-  }
-}
-`;
-}
-
-export function renderFirewallProbeCleanupScript(ipFamily: Family): string {
-  const table = `table ${TABLES[ipFamily].family} ${FIREWALL_PROBE_NFT_TABLE}\n`;
-  return `add ${table}delete ${table}`;
+  const trace = [`${ttl} ${TTL} ${id} { ${stops}, ${leaves} } meta nftrace set 1`];
+  const chains = {
+    ...buildProbeChain('prerouting', 'first', trace),
+    ...buildProbeChain('output', 'first', trace),
+    ...buildProbeChain('input', 'last', [`${ttl} ${TTL} ${id} ${stops} ${dropUncounted('probe')}`]),
+    ...buildProbeChain('postrouting', 'last', [
+      `${ttl} <= ${TTL} ${id} ${stops} ${dropUncounted('probe')}`,
+      `${ttl} <= ${TTL} ${id} ${leaves} accept`,
+    ]),
+  };
+  return { family: familyKeyword(family), name: FIREWALL_PROBE_NFT_TABLE, sets: {}, chains };
 }
 
 /** The final chains of the probe table. A probe that reaches one was accepted by the firewall. */

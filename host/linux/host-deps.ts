@@ -19,7 +19,6 @@ import { createNetnsManager, monitorOf, type NetnsManager } from './netns-manage
 import { type NftTool, nftTool } from './nft-tool.ts';
 import { BpfOffloadGuard } from './offload-guard.ts';
 import { isFollowedRoute } from './other-tunnels.ts';
-import { kernelPacketTracer } from './packet-tracer.ts';
 import { createSysctlFiles, type SysctlFiles } from './sysctl-files.ts';
 
 /** The dependencies for accessing the host, as created by `createHostDeps`. */
@@ -28,7 +27,6 @@ export interface HostDeps {
   readonly monitor: HostMonitor;
   readonly nft: NftTool;
   readonly offloadGuard: BpfOffloadGuard;
-  readonly packetTracer: typeof kernelPacketTracer;
   readonly netns: NetnsManager;
   readonly sysctl: SysctlFiles;
   /** Whether the kernel supports IPv6, even if the overlay does not use it. */
@@ -92,7 +90,6 @@ export function createHostDeps(options: HostDepsOptions, env: Env): HostDeps {
     monitor,
     nft: nftTool,
     offloadGuard: new BpfOffloadGuard(netns.host, env),
-    packetTracer: kernelPacketTracer,
     netns,
     sysctl,
     hasIpv6: disableIpv6 !== null,

@@ -23,8 +23,8 @@ interface InjectedPacket {
   readonly egress?: string | undefined;
 }
 
-/** Traces packets one after the other. They share its socket and eBPF programs until `close`. */
-class PacketTracer {
+/** Traces packets one after the other, with the same socket and eBPF programs until disposed. */
+export class PacketTracer {
   readonly #netns: NetnsHandle;
   readonly #reader: NftablesTraceReader;
   readonly #injectorsByDevice = new Map<string, BpfProgram>();
@@ -51,7 +51,7 @@ class PacketTracer {
     reader.read();
     runInsideNetns(this.#netns, () => {
       if (device === null) sendRawIpPacket(bytes, egress);
-      else this.#injectorOf(device).testRun(bytes);
+      else this.#injectorsByDevice.getOrInsertComputed(device, loadIngressInjector).testRun(bytes);
     });
     const steps = reader.read();
     for (let waits = 0; waits < MAX_TRACE_WAITS && !isComplete(steps); waits++) {
@@ -61,28 +61,8 @@ class PacketTracer {
     return steps;
   }
 
-  #injectorOf(device: string): BpfProgram {
-    const injector = this.#injectorsByDevice.get(device) ?? loadIngressInjector(device);
-    this.#injectorsByDevice.set(device, injector);
-    return injector;
-  }
-
-  close(): void {
+  [Symbol.dispose](): void {
     for (const injector of this.#injectorsByDevice.values()) injector.close();
     this.#reader.close();
   }
 }
-
-export const kernelPacketTracer = {
-  /** Calls `work` with a tracer for the namespace, and then closes the tracer. */
-  async use<T>(netns: NetnsHandle, work: (tracer: Tracer) => Promise<T>): Promise<T> {
-    const tracer = new PacketTracer(netns);
-    try {
-      return await work(tracer);
-    } finally {
-      tracer.close();
-    }
-  },
-};
-
-export type Tracer = Pick<PacketTracer, 'trace'>;

@@ -12,24 +12,24 @@
  */
 
 import type { HostContext } from '../../../host/context.ts';
-import { PROBE_CHAIN_PRIORITIES } from '../../../host/firewall/layout.ts';
-import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.ts';
+import type { NftTableSpec } from '../../../host/firewall/nft-table-spec.ts';
 import {
   buildFirewallProbePacket,
+  buildProbeChain,
   buildProbeFrame,
+  PROBE_FLOODED_MAC,
   PROBE_PACKET_IP_IDS,
   PROBE_PLACEHOLDER_MAC,
 } from '../../../host/firewall/probe-packet.ts';
 import { dropUncounted } from '../../../host/firewall/rule-syntax.ts';
-import type { Tracer } from '../../../host/linux/packet-tracer.ts';
-import { writeTablesOnce } from '../../../host/reconciler/table-writer.ts';
+import { PacketTracer } from '../../../host/linux/packet-tracer.ts';
+import { withProbeTables } from '../../../host/probe-firewall.ts';
 import type { RuleTargetProbeResult } from '../../../lib/api/allow-and-route-endpoints.ts';
 import {
   DOCKER_NFT_TABLE,
   FIREWALL_PROBE_NFT_TABLE,
   OVERLAY_INTERFACE_NAME_PREFIX,
 } from '../../../lib/api/host-resource-names.ts';
-import { errorText, RequestError } from '../../../lib/core/errors.ts';
 import {
   type Cidr,
   cidrContains,
@@ -60,14 +60,8 @@ const OTHER_PORTS = [9, 65_535];
  * targets whose rules allow every overlay address.
  */
 const EXTERNAL_SOURCES = ['203.0.113.1', '2001:db8::1'] as Ip[];
-/** A locally administered MAC address that no interface has. */
-const UNKNOWN_MAC = '02:57:4e:00:00:02';
 const SELECT_CHAIN = 'select-target';
 const REACHED_CHAIN = 'target-reached';
-const TABLES = [
-  { family: 'inet', name: FIREWALL_PROBE_NFT_TABLE },
-  { family: 'bridge', name: FIREWALL_PROBE_NFT_TABLE },
-] as const;
 
 export interface LocalRuleTarget extends AllowRuleIdentity {
   /** The ifindex of the target's bridge port, or null for this host and for a LAN behind it. */
@@ -172,7 +166,7 @@ export async function runTargetProbes(
   { config, hostDeps, env }: HostContext,
 ): Promise<RuleTargetProbeResult[]> {
   if (probes.length === 0) return [];
-  const { ip, netns, packetTracer } = hostDeps;
+  const { ip, netns } = hostDeps;
   const links = ip.links(netns.host).filter(({ up }) => up);
   const bridge = links.find(({ name }) => name === config.bridge);
   const uplink = links.find(
@@ -180,34 +174,25 @@ export async function runTargetProbes(
       master === config.bridge && carrier && name.startsWith(OVERLAY_INTERFACE_NAME_PREFIX),
   );
   const deadlineMs = env.clock.nowMs() + TIME_LIMIT_MS;
-  const send = async (tracer: Tracer, probe: TargetProbe, at: number) => {
+  const send = async (tracer: PacketTracer, probe: TargetProbe, at: number) => {
     const device = probe.portIndex === null ? bridge : uplink;
     if (device === undefined || env.clock.nowMs() > deadlineMs) return 'unknown';
     const flow = { ...probe, fromPort: sourcePortOf(probe, at), toPort: probe.port };
     const bytes = buildProbeFrame(
-      probe.portIndex === null ? device.mac : UNKNOWN_MAC,
+      probe.portIndex === null ? device.mac : PROBE_FLOODED_MAC,
       PROBE_PLACEHOLDER_MAC,
       buildFirewallProbePacket({ ...flow, protocol: 'tcp' }, PROBE_PACKET_IP_IDS.ruleTarget),
     );
     const isOver = (steps: readonly NftTraceEvent[]) => readOutcome(steps) !== 'unknown';
     return readOutcome(await tracer.trace({ bytes, device: device.name }, isOver));
   };
-  try {
-    await writeTablesOnce(hostDeps, renderProbeTables(probes));
-    const results: RuleTargetProbeResult[] = [];
-    await packetTracer.use(netns.host, async (tracer) => {
-      for (const [at, probe] of probes.entries()) {
-        const { target, from, to, port } = probe;
-        results.push({ target, from, to, port, outcome: await send(tracer, probe, at) });
-      }
+  return await withProbeTables(hostDeps, buildProbeTables(probes), async () => {
+    using tracer = new PacketTracer(netns.host);
+    return await Array.fromAsync(probes, async (probe, at): Promise<RuleTargetProbeResult> => {
+      const { target, from, to, port } = probe;
+      return { target, from, to, port, outcome: await send(tracer, probe, at) };
     });
-    return results;
-  } catch (error) {
-    const text = `cannot trace packets through the firewall on this kernel: ${errorText(error)}`;
-    throw new RequestError('packet-filter-unknown', text, 503);
-  } finally {
-    await writeTablesOnce(hostDeps, renderDeleteTablesScript(TABLES)).catch(() => {});
-  }
+  });
 }
 
 const sourcePortOf = ({ portIndex }: TargetProbe, at: number): number =>
@@ -225,36 +210,35 @@ function readOutcome(steps: readonly NftTraceEvent[]): RuleTargetProbeResult['ou
   return ownSteps.some(({ isDrop }) => isDrop) ? 'dropped' : 'unknown';
 }
 
-function renderProbeTables(probes: readonly TargetProbe[]): string {
-  const { first, last } = PROBE_CHAIN_PRIORITIES;
+function buildProbeTables(probes: readonly TargetProbe[]): NftTableSpec[] {
   const id = PROBE_PACKET_IP_IDS.ruleTarget;
-  const hook = (name: string, priority: number, action: string): string => `
-  chain ${name} {
-    type filter hook ${name} priority ${priority}; policy accept;
-    ip ttl <= 2 ip id ${id} ${action}
-    ip6 hoplimit <= 2 ip6 flowlabel ${id} ${action}
-  }`;
+  const sendTo = (chain: string): string[] => [
+    `ip ttl <= 2 ip id ${id} goto ${chain}`,
+    `ip6 hoplimit <= 2 ip6 flowlabel ${id} goto ${chain}`,
+  ];
   const portRules = probes.flatMap((probe, at) =>
     probe.portIndex === null
       ? []
       : `oif ${probe.portIndex} tcp sport ${sourcePortOf(probe, at)} meta nftrace set 1 accept`,
   );
-  return `${renderDeleteTablesScript(TABLES)}
-table inet ${FIREWALL_PROBE_NFT_TABLE} {
-  chain ${SELECT_CHAIN} {
-    tcp sport ${ROUTED_SOURCE_PORT} meta nftrace set 1 accept
-  }
-  chain ${REACHED_CHAIN} {
-    ${dropUncounted('probe')}
-  }${hook('prerouting', first, `goto ${SELECT_CHAIN}`)}${hook('input', last, `goto ${REACHED_CHAIN}`)}${hook('postrouting', last, `goto ${REACHED_CHAIN}`)}
-}
-table bridge ${FIREWALL_PROBE_NFT_TABLE} {
-  chain ${SELECT_CHAIN} {
-    ${[...portRules, dropUncounted('probe')].join('\n    ')}
-  }
-  chain ${REACHED_CHAIN} {
-    ${dropUncounted('probe')}
-  }${hook('forward', first, `goto ${SELECT_CHAIN}`)}${hook('postrouting', last, `goto ${REACHED_CHAIN}`)}
-}
-`;
+  const lastChains = {
+    [REACHED_CHAIN]: { rules: [dropUncounted('probe')] },
+    ...buildProbeChain('postrouting', 'last', sendTo(REACHED_CHAIN)),
+  };
+  const routed = {
+    [SELECT_CHAIN]: { rules: [`tcp sport ${ROUTED_SOURCE_PORT} meta nftrace set 1 accept`] },
+    ...buildProbeChain('prerouting', 'first', sendTo(SELECT_CHAIN)),
+    ...buildProbeChain('input', 'last', sendTo(REACHED_CHAIN)),
+    ...lastChains,
+  };
+  const bridged = {
+    [SELECT_CHAIN]: { rules: [...portRules, dropUncounted('probe')] },
+    ...buildProbeChain('forward', 'first', sendTo(SELECT_CHAIN)),
+    ...lastChains,
+  };
+  const table = { name: FIREWALL_PROBE_NFT_TABLE, sets: {} };
+  return [
+    { ...table, family: 'inet', chains: routed },
+    { ...table, family: 'bridge', chains: bridged },
+  ];
 }
