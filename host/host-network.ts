@@ -10,7 +10,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { ALLOW_RULES_NFT_TABLE } from '../lib/api/host-resource-names.ts';
 import type { PacketVerdict, ProbePacket } from '../lib/api/probe-endpoints.ts';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-validation.ts';
-import { ConfigError, RequestError, WeaveError } from '../lib/core/errors.ts';
+import { RequestError, WeaveError } from '../lib/core/errors.ts';
 import { derive, OwnedFact, untracked } from '../lib/core/facts.ts';
 import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
 import { hasPassed } from '../lib/core/io/deadlines.ts';
@@ -27,7 +27,6 @@ import { BootProtector } from './boot/boot-protector.ts';
 import { AttachedWorkloadScanner } from './bridge/attached-workload-scanner.ts';
 import { Bridge, type KernelPort } from './bridge/bridge.ts';
 import { BridgeNetfilter } from './bridge/bridge-netfilter.ts';
-import { MIN_BRIDGE_MTU } from './bridge/bridge-plan.ts';
 import { ExternalPortRestorer } from './bridge/external-port-restorer.ts';
 import { MulticastSnooping } from './bridge/multicast-snooping.ts';
 import { PortAliasRestorer } from './bridge/port-alias-restorer.ts';
@@ -110,17 +109,13 @@ export class HostNetwork {
     portRepairs: 0,
   };
 
-  /**
-   * Creates the manager without changing the host.
-   * @throws {ConfigError} If the MTU is out of range.
-   */
+  /** Creates the manager without changing the host. */
   constructor(
     context: HostNetworkContext,
     scope: Pick<Scope, 'isStopping'> = { isStopping: false },
     paces = PACES,
   ) {
-    const { bridge, mtu, expectNpc, kubernetes } = context.config;
-    checkMtu(mtu);
+    const { bridge, expectNpc, kubernetes } = context.config;
     this.#context = context;
     this.#scope = scope;
     this.#repairPace = paces.repairs;
@@ -130,7 +125,9 @@ export class HostNetwork {
     // replies between pods on the same node.
     const needsNetfilter = expectNpc || kubernetes?.isSecondNetwork === false;
     this.#netfilter = needsNetfilter ? new BridgeNetfilter(bridge, context) : null;
-    this.#exposures = new ExposedAddressManager(context, this.#bridge);
+    this.#exposures = new ExposedAddressManager(context, this.#bridge, () =>
+      this.routes.createConflictChecker(),
+    );
     this.routes = new HostRouteManager(context, this.#exposures, this.facts, paces.routes);
     this.bootProtector = new BootProtector(context, this.routes);
     const { routes, bootProtector } = this;
@@ -169,7 +166,7 @@ export class HostNetwork {
       const { bridge, links } = this.#bridge.requireLink();
       this.#externalPortRestorer.repair(bridge, links);
       const hasOldRules = this.portSecurity.hasTable();
-      if (hasOldRules) this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
+      if (hasOldRules) this.#exposures.restoreAddresses();
       return hasOldRules;
     });
   }
@@ -184,7 +181,7 @@ export class HostNetwork {
       this.#firewall.value ??= this.#createFirewall();
       await this.#firewall.value.settle();
       await this.reconciler.flushGuard.start();
-      this.#exposures.restoreAddresses(() => this.routes.createConflictChecker());
+      this.#exposures.restoreAddresses();
       await this.#workloadScanner.syncMtu(this.#bridge.previousMtu);
       this.ensureBridgeNetfilter();
       await this.portSecurity.setUp(() => this.#workloadScanner.list());
@@ -246,7 +243,7 @@ export class HostNetwork {
    *   device. If omitted, the value from the previous call is used.
    */
   attachTap(kernelPort?: KernelPort | null): Promise<void> {
-    return this.#queue.run(() => this.#bridge.attachTap(kernelPort));
+    return this.#queue.run(async () => this.#bridge.attachTap(kernelPort));
   }
 
   /**
@@ -377,18 +374,16 @@ export class HostNetwork {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
-    if (await this.#bridge.repairState(links)) counters.bridgeRepairs += 1;
-    if (await this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
-    if (await this.#bridge.repairTap(links)) counters.tapRepairs += 1;
+    if (this.#bridge.repairState(links)) counters.bridgeRepairs += 1;
+    if (this.#bridge.repairPorts(links)) counters.bridgeRepairs += 1;
+    if (this.#bridge.repairTap(links)) counters.tapRepairs += 1;
     this.#bridge.checkPorts(links);
     const bridge = links.find(wanted) ?? this.#bridge.requireLink().bridge;
     if (this.#externalPortRestorer.repair(bridge, links)) {
       counters.bridgeRepairs += 1;
       links = this.#bridge.links();
     }
-    counters.addressRepairs += this.#exposures.repairAddresses(bridge, () =>
-      this.routes.createConflictChecker(),
-    );
+    counters.addressRepairs += this.#exposures.repairAddresses(bridge);
     this.ensureBridgeNetfilter();
     ip.change(netns.host, this.#snooping.planRepairs(bridge, links, env.clock.nowMs()));
     ip.change(netns.host, this.#aliasRestorer.planRepairs(bridge.name, links));
@@ -519,9 +514,3 @@ const listWorkloadEntrances = (bridge: string, links: readonly LinkState[]): Lin
         link.name !== bridge &&
         links.every((port) => port.master !== link.name || isVmBridgePort(port)),
   );
-
-function checkMtu(mtu: number | null): void {
-  if (mtu === null) return;
-  if (Number.isInteger(mtu) && mtu >= MIN_BRIDGE_MTU && mtu <= 65535) return;
-  throw new ConfigError('--mtu', `expected an MTU between ${MIN_BRIDGE_MTU} and 65535, got ${mtu}`);
-}

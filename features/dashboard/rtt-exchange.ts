@@ -9,7 +9,11 @@
 import { type NetworkHistory, RTT_ENCODING } from '../../lib/api/network-overview.ts';
 import { ByteWriter } from '../../lib/core/bytes.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../lib/core/peer-name.ts';
-import { HOST_RECORD_TYPE, type RecordPubSub } from '../../mesh/records/signed-record.ts';
+import {
+  HOST_RECORD_TYPE,
+  keepOnePerHost,
+  type RecordPubSub,
+} from '../../mesh/records/signed-record.ts';
 
 const { leastMs: LEAST_MS, step: STEP } = RTT_ENCODING;
 /**
@@ -42,13 +46,10 @@ export class RttExchange {
   constructor(records: RecordPubSub, nowMs: number) {
     this.#records = records;
     this.#nextPublishAtMs = nowMs + FIRST_MS;
-    records.subscribe(HOST_RECORD_TYPE.roundTrips, {
-      decode: (content) => content,
-      onRecords: (host, [record]) => {
-        if (record === undefined) this.#encodedRttsByPeer.delete(host);
-        else this.#encodedRttsByPeer.set(host, record);
-      },
-    });
+    records.subscribe(
+      HOST_RECORD_TYPE.roundTrips,
+      keepOnePerHost(this.#encodedRttsByPeer, (content) => content),
+    );
   }
 
   /**

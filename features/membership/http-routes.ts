@@ -25,6 +25,7 @@ import {
   createPostRoute,
   type Route,
 } from '../../lib/core/http/io/route-helpers.ts';
+import { MAC_ADDRESS } from '../../lib/core/mac.ts';
 import { parsePeerName } from '../../lib/core/peer-name.ts';
 import { createValidatorFromParser } from '../../lib/core/untrusted-text.ts';
 import type { PolicyAuthority } from '../../mesh/members/enforced-policies.ts';
@@ -32,6 +33,8 @@ import type { HandOverService } from './hand-over-service.ts';
 import type { JoinTokenService } from './join-token-service.ts';
 import type { RejoinService } from './rejoin-service.ts';
 import type { RemovalAndRotationService } from './removal-and-rotation-service.ts';
+
+const flag = z.boolean('expected true or false').optional();
 
 const renameRequest = z.strictObject({
   peer: z.string().refine(createValidatorFromParser(parsePeerName), 'expected a peer name'),
@@ -67,9 +70,9 @@ const joinTokenRequest = z.strictObject({
     .min(1, 'expected at least 1 host')
     .max(1_000_000)
     .nullable(),
-  isAdmin: z.boolean('expected true or false').optional(),
-  handsOver: z.boolean('expected true or false').optional(),
-  isForFirstHost: z.boolean('expected true or false').optional(),
+  isAdmin: flag,
+  handsOver: flag,
+  isForFirstHost: flag,
   removeAfterSeconds: z
     .int('expected a number of seconds')
     .min(REMOVE_AFTER_SECONDS.min, `expected at least ${REMOVE_AFTER_SECONDS.min} seconds`)
@@ -77,10 +80,7 @@ const joinTokenRequest = z.strictObject({
     .optional(),
   // The grants share the certificate's record, which must fit in a `hello` message.
   grants: z.array(z.string().max(300)).max(10, 'expected at most 10 grants').readonly().optional(),
-  replaces: z
-    .string('expected a peer name')
-    .regex(/^([\da-f]{2}:){5}[\da-f]{2}$/, 'expected a peer name')
-    .optional(),
+  replaces: z.string('expected a peer name').regex(MAC_ADDRESS, 'expected a peer name').optional(),
 });
 
 const revokeJoinTokenRequest = z.strictObject({
@@ -93,10 +93,10 @@ const peerNames = z
 
 const changeMembersRequest = z.strictObject({
   remove: peerNames,
-  force: z.boolean('expected true or false').optional(),
-  keepToken: z.boolean('expected true or false').optional(),
+  force: flag,
+  keepToken: flag,
   since: z.iso.datetime({ offset: true, error: 'expected a time in RFC 3339 format' }).optional(),
-  dryRun: z.boolean('expected true or false').optional(),
+  dryRun: flag,
   previewId: z.string('expected the previewId that a dry run returned').max(64).optional(),
 });
 

@@ -1,6 +1,10 @@
 /** Tracks the join tokens that this router has issued, and checks whether they are still valid. */
 import * as z from 'zod';
-import type { JoinTokenState, ListedJoinToken } from '../../lib/api/join/join-endpoints.ts';
+import type {
+  JoinTokenRequest,
+  JoinTokenState,
+  ListedJoinToken,
+} from '../../lib/api/join/join-endpoints.ts';
 import { deriveTokenId, type JoinToken, TOKEN_SECRET_BYTES } from '../../lib/api/join/token.ts';
 import { RequestError } from '../../lib/core/errors.ts';
 import type { PeerName } from '../../lib/core/peer-name.ts';
@@ -99,16 +103,9 @@ export function getListedState(
   return state !== 'valid' && letsHostsReturn(token, context) ? 'rejoin-only' : state;
 }
 
-export interface JoinTokenLimits {
+export interface JoinTokenLimits extends Omit<JoinTokenRequest, 'seconds' | 'replaces'> {
   readonly validMs: number;
-  /** The number of hosts that may use the token, or null for unlimited. */
-  readonly uses: number | null;
-  readonly isAdmin?: boolean | undefined;
-  readonly handsOver?: boolean | undefined;
-  readonly isForFirstHost?: boolean | undefined;
   readonly replaces?: PeerName | undefined;
-  readonly removeAfterSeconds?: number | undefined;
-  readonly grants?: readonly string[] | undefined;
 }
 
 export class JoinTokenRegistry {

@@ -49,7 +49,6 @@ export function listNonClients(context: NetworksContext): Cidr[] {
   return FAMILIES.flatMap((family) => listNonClientNetworks(family, internal));
 }
 
-/** The name is pasted into commands, so an uncertified nickname will not do. */
 export const nameOf = ({ authority }: ListContext, host: PeerName): string =>
   authority.members.hostNames.labelOf(host);
 

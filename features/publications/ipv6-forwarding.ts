@@ -11,7 +11,7 @@ import {
 import { stage } from '../../host/firewall/layout.ts';
 import type { NftChains } from '../../host/firewall/nft-table-spec.ts';
 import { drop } from '../../host/firewall/rule-syntax.ts';
-import { isDefaultRoute, type LinkState } from '../../host/linux/link-state.ts';
+import { type LinkState, listUplinks } from '../../host/linux/link-state.ts';
 import { readKernelBootId } from '../../lib/core/io/tolerant-read.ts';
 import { isIpv6 } from '../../lib/core/ip.ts';
 import type { MemberContext } from './context.ts';
@@ -88,8 +88,7 @@ export class Ipv6Forwarding {
     const { ip, netns } = hostDeps;
     const links = ip.links(netns.host, 'paths');
     if (!links.some((link) => link.name !== config.bridge && hasPublicIpv6(link))) return [];
-    const uplinks = ip.routes(netns.host, 6).filter(isDefaultRoute);
-    const names = [config.bridge, ...uplinks.map(({ device }) => device)];
+    const names = [config.bridge, ...listUplinks(ip.routes(netns.host, 6))];
     return links.filter(
       (link) => link.name !== 'lo' && (names.includes(link.name) || hasPublicIpv6(link)),
     );

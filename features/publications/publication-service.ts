@@ -56,6 +56,10 @@ export class PublicationService {
   readonly hostListeners: HostListeners;
   readonly ipv6Forwarding: Ipv6Forwarding;
   readonly workloads: WorkloadRouter;
+  /** The ports of this host itself to which publications lead. */
+  readonly hostPorts = derive(() =>
+    this.listIncoming().flatMap(({ target }) => (target.workload ? [] : target.ports)),
+  );
   readonly #context: MemberContext;
   readonly #publications: PublicationList;
   readonly #plan: ReconciledPlan<Plan>;
@@ -80,12 +84,7 @@ export class PublicationService {
     this.#context = context;
     this.#publications = publications;
     this.addresses = new EndAddresses(context, publications);
-    this.hostListeners = new HostListeners(
-      context,
-      derive(() =>
-        this.listIncoming().flatMap(({ target }) => (target.workload ? [] : target.ports)),
-      ),
-    );
+    this.hostListeners = new HostListeners(context, this.hostPorts);
     this.ipv6Forwarding = new Ipv6Forwarding(context);
     this.workloads = new WorkloadRouter(
       context,

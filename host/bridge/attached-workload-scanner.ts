@@ -122,10 +122,7 @@ export class AttachedWorkloadScanner {
   async #matchAll(unknown: Set<LinkState>, found: WorkloadVethMatch[]): Promise<boolean> {
     const { ip, netns } = this.#deps;
     // Group the ports by namespace ID, so that each namespace is queried only once.
-    const byNetns = new Map<number | null, LinkState[]>();
-    for (const port of unknown) {
-      byNetns.getOrInsert(port.peerNetnsId, []).push(port);
-    }
+    const byNetns = Map.groupBy(unknown, ({ peerNetnsId }) => peerNetnsId);
     let isComplete = true;
     // A new port most likely leads to a namespace that the previous scan did not see.
     const seen = this.#seenInodes;

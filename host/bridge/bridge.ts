@@ -138,7 +138,7 @@ export class Bridge {
    *   attach the TAP device. Attaching both devices would duplicate frames.
    * @throws {WeaveError} `tap-missing` if the TAP device does not exist.
    */
-  async attachTap(kernelPort = this.#kernelPort): Promise<void> {
+  attachTap(kernelPort = this.#kernelPort): void {
     const { ip, netns, sysctl, config } = this.#context;
     const { bridge } = config;
     const { links } = this.requireLink();
@@ -182,7 +182,7 @@ export class Bridge {
    * the device was detached or brought down, or if the TAP device's MTU was lowered. Returns
    * whether a repair was made.
    */
-  async repairTap(links: readonly LinkState[]): Promise<boolean> {
+  repairTap(links: readonly LinkState[]): boolean {
     const { bridge } = this.#context.config;
     const tap = links.find((link) => link.name === DEFAULT_TAP_NAME);
     // The data plane recreates the TAP device if it is missing.
@@ -203,7 +203,7 @@ export class Bridge {
       if (port.master === bridge && port.up && tap.up && isOnlyOverlayPort && hasMaxMtu)
         return false;
     }
-    await this.attachTap();
+    this.attachTap();
     return true;
   }
 
@@ -217,7 +217,7 @@ export class Bridge {
    * network managers bring down interfaces that they do not recognise, which disconnects every
    * workload.
    */
-  async repairState(links: readonly LinkState[]): Promise<boolean> {
+  repairState(links: readonly LinkState[]): boolean {
     const { ip, netns, env } = this.#context;
     const found = links.find(({ name }) => name === this.#context.config.bridge);
     if (found === undefined) return false;
@@ -238,7 +238,7 @@ export class Bridge {
    * Reattaches workload interfaces that were detached from the bridge. Returns true if any
    * interface was reattached.
    */
-  async repairPorts(links: readonly LinkState[]): Promise<boolean> {
+  repairPorts(links: readonly LinkState[]): boolean {
     const { ip, netns, env, config } = this.#context;
     const { bridge } = config;
     const lost = links.filter(isDetachedWorkloadPort);

@@ -13,15 +13,13 @@ export class PortAliasRestorer {
     const ports = links.filter(
       ({ master, name }) => master === bridge && isWorkloadBridgePort(name),
     );
-    const known = new Map(
-      ports.map(({ index, alias }) => [index, this.#aliasesByIndex.get(index) || alias] as const),
+    const known = this.#aliasesByIndex;
+    this.#aliasesByIndex = new Map(
+      ports.map(({ index, alias }) => [index, known.get(index) || alias]),
     );
-    this.#aliasesByIndex = known;
     return ports.flatMap(({ index, name, alias }) => {
-      const expectedAlias = known.get(index);
-      return expectedAlias === undefined || expectedAlias === alias
-        ? []
-        : [{ setLink: name, alias: expectedAlias }];
+      const expected = known.get(index);
+      return expected && expected !== alias ? { setLink: name, alias: expected } : [];
     });
   }
 }

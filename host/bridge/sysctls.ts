@@ -4,6 +4,9 @@
  */
 import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
 
+type Sysctl = [key: string, value: string];
+type ReadSysctl = (key: string) => string | null;
+
 /**
  * Returns the sysctl settings for an overlay interface. The settings shorten the ARP and NDP
  * timers, so that the interface quickly notices when an IP address moves to another workload. They
@@ -14,9 +17,9 @@ import { type Cidr, isIpv6 } from '../../lib/core/ip.ts';
 export function buildNeighbourSysctls(
   interfaceName: string,
   addresses: readonly Cidr[] = [],
-): [key: string, value: string][] {
+): Sysctl[] {
   const ipv6 = `net/ipv6/conf/${interfaceName}`;
-  const ipv6Settings: [string, string][] = [
+  const ipv6Settings: Sysctl[] = [
     // Re-enable IPv6, because container engines disable it in containers that have no IPv6 address.
     [`${ipv6}/disable_ipv6`, '0'],
     [`${ipv6}/ndisc_notify`, '1'],
@@ -39,10 +42,7 @@ export function buildNeighbourSysctls(
   ];
 }
 
-const shortNeighbourTimers = (
-  family: string,
-  interfaceName: string,
-): [key: string, value: string][] =>
+const shortNeighbourTimers = (family: string, interfaceName: string): Sysctl[] =>
   Object.entries({ base_reachable_time: 5, delay_first_probe_time: 2, ucast_solicit: 1 }).map(
     ([name, value]) => [`net/${family}/neigh/${interfaceName}/${name}`, `${value}`],
   );
@@ -64,11 +64,11 @@ const NEIGHBOUR_LIMIT_INCREASE = { gc_thresh2: 32_769, gc_thresh3: 65_537 };
  *   exist in the initial network namespace.
  */
 function neighbourLimits(
-  read: (key: string) => string | null,
+  read: ReadSysctl,
   change: (current: number, increase: number) => number | null,
-): [key: string, value: string][] {
+): Sysctl[] {
   return ['ipv4', 'ipv6'].flatMap((family) =>
-    Object.entries(NEIGHBOUR_LIMIT_INCREASE).flatMap(([name, increase]): [string, string][] => {
+    Object.entries(NEIGHBOUR_LIMIT_INCREASE).flatMap(([name, increase]): Sysctl[] => {
       const key = `net/${family}/neigh/default/${name}`;
       const current = read(key);
       const value = current === null ? null : change(Number(current), increase);
@@ -81,7 +81,7 @@ function neighbourLimits(
  * Returns new sysctl values for any neighbour table limits that are too low. Each neighbour entry
  * uses about 512 bytes of kernel memory.
  */
-export const planNeighbourTableLimitIncrease = (read: (key: string) => string | null) =>
+export const planNeighbourTableLimitIncrease = (read: ReadSysctl) =>
   neighbourLimits(read, (current, increase) =>
     current >= increase - 1 ? null : current + increase,
   );
@@ -93,19 +93,19 @@ export const planNeighbourTableLimitIncrease = (read: (key: string) => string | 
  * Administrators normally choose even numbers, and the router raises a limit by an odd amount. If a
  * limit is odd, this function assumes that the router raised it, and subtracts that amount.
  */
-export const planNeighbourTableLimitRestore = (read: (key: string) => string | null) =>
+export const planNeighbourTableLimitRestore = (read: ReadSysctl) =>
   neighbourLimits(read, (current, increase) =>
     current % 2 === 1 && current > increase && current < 2 * increase ? current - increase : null,
   );
 
-function noRouterAdvertisements(interfaceName: string): [key: string, value: string] {
+function noRouterAdvertisements(interfaceName: string): Sysctl {
   return [`net/ipv6/conf/${interfaceName}/accept_ra`, '0'];
 }
 
 /**
  * Returns the sysctls that stop a bridge port from sending its own IPv6 packets into the overlay.
  */
-export function buildBridgePortSysctls(interfaceName: string): [key: string, value: string][] {
+export function buildBridgePortSysctls(interfaceName: string): Sysctl[] {
   return [
     noRouterAdvertisements(interfaceName),
     [`net/ipv6/conf/${interfaceName}/disable_ipv6`, '1'],

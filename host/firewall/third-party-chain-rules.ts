@@ -349,7 +349,7 @@ function forwardRules(chain: ThirdPartyNftChain, wanted: AcceptRuleConfig): stri
   const rules = [
     bridged,
     // These rules cannot select replies and DNAT connections, because iptables could not list them.
-    // The `ingress` chain in isolation-rules.ts drops everything else that is not opened.
+    // The `outside-to-overlay` chain in isolation-rules.ts drops the rest, unless it is opened.
     ...ipv4.map((network) => `oifname "${bridge}" ip daddr ${network}`),
     ...ipv6.map((network) => `oifname "${bridge}" ip6 daddr ${network}`),
     `iifname "${bridge}"`,

@@ -14,7 +14,7 @@ import { isIpv6 } from '../../lib/core/ip.ts';
 import { listBridgeMacs, listMarkedIndexes } from '../firewall/forwarding-rules.ts';
 import type { EnabledForwarding } from '../firewall/ruleset-input.ts';
 import type { HostDeps, HostNetworkContext } from '../linux/host-deps.ts';
-import { isDefaultRoute, type LinkState } from '../linux/link-state.ts';
+import { type LinkState, listUplinks } from '../linux/link-state.ts';
 
 /** The kernel routes a packet only if this is set for the interface on which the packet arrived. */
 export const forwardingKey = (device: string): string => `net/ipv4/conf/${device}/forwarding`;
@@ -35,10 +35,7 @@ export class Ipv4Forwarding {
   readonly #bootId = readKernelBootId();
   readonly #uplinks = derive(() => {
     const { ip, netns } = this.#context;
-    return ip
-      .routes(netns.host)
-      .filter(isDefaultRoute)
-      .map(({ device }) => device);
+    return listUplinks(ip.routes(netns.host));
   });
 
   /**

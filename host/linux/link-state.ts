@@ -85,6 +85,11 @@ export interface RouteState {
 export const isDefaultRoute = ({ destination }: RouteState): boolean =>
   destination.prefixLength === 0;
 
+/** Returns the distinct interfaces of the default routes. */
+export const listUplinks = (routes: readonly RouteState[]): string[] => [
+  ...new Set(routes.filter(isDefaultRoute).flatMap(({ device }) => device || [])),
+];
+
 /** Formats a destination as `ip route` does, omitting an IPv4 prefix length of 32. */
 export const formatRouteDestination = (destination: Cidr): string =>
   isIpv6(destination.address) || destination.prefixLength < 32

@@ -117,14 +117,25 @@ export function createNetnsManager(procPath: string, hostNetnsPath?: string) {
      */
     open: openNetns,
     /** Returns the path of a namespace created by `ip netns add`, or null if there is none. */
-    findNamed: (name: string) => findNamed(namedDirs, name),
+    findNamed(name: string): string | null {
+      if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
+      return (
+        namedDirs.map((dir) => `${dir}/${name}`).find((path) => inodeOf(path) !== null) ?? null
+      );
+    },
     /** Returns the path of a process's network namespace, or null if there is no such process. */
     findProcess: (pid: number) => {
       const path = `${procPath}/${pid}/ns/net`;
       return inodeOf(path) === null ? null : path;
     },
     /** Returns the `ip netns` name of a namespace, or null if it has none. */
-    nameOf: (inode: number) => nameOf(namedDirs, inode),
+    nameOf(inode: number): string | null {
+      for (const dir of namedDirs) {
+        const name = entries(dir).find((entry) => inodeOf(`${dir}/${entry}`) === inode);
+        if (name !== undefined) return name;
+      }
+      return null;
+    },
     /**
      * Returns the full ID of a process's container, or null if it has none or that is ambiguous.
      */
@@ -257,20 +268,6 @@ function openNetns(path: string): NetnsHandle {
     if (isResourceExhaustion(error)) throw error;
     throw new RequestError('netns-invalid', `${path} is not a network namespace`);
   }
-}
-
-function findNamed(dirs: readonly string[], name: string): string | null {
-  if (name === '' || name === '.' || name === '..' || name.includes('/')) return null;
-  const paths = dirs.map((dir) => `${dir}/${name}`);
-  return paths.find((path) => inodeOf(path) !== null) ?? null;
-}
-
-function nameOf(dirs: readonly string[], inode: number): string | null {
-  for (const dir of dirs) {
-    const name = entries(dir).find((entry) => inodeOf(`${dir}/${entry}`) === inode);
-    if (name !== undefined) return name;
-  }
-  return null;
 }
 
 /** Returns the container IDs in a process's cgroup paths. Source: cgroups(7). */

@@ -26,6 +26,7 @@ import {
   type Ip,
   ipFamily,
   parseCidr,
+  toHostCidr,
 } from '../../lib/core/ip.ts';
 import { Errno } from '../../lib/sys/libc.ts';
 import { hasErrno } from '../../lib/sys/netlink/netlink.ts';
@@ -303,10 +304,7 @@ function syncTable(
 /** Removes routes whose destination already appeared earlier in the list. */
 export function uniqueByDestination(routes: readonly KernelRouteEntry[]): KernelRouteEntry[] {
   const found = new Map<string, KernelRouteEntry>();
-  for (const route of routes) {
-    const key = formatCidr(route.destination);
-    if (!found.has(key)) found.set(key, route);
-  }
+  for (const route of routes) found.getOrInsert(formatCidr(route.destination), route);
   return [...found.values()];
 }
 
@@ -341,7 +339,7 @@ export function buildContainerRoutes(
 ): PolicyRoutingSpec {
   const table = CONTAINER_ROUTING_TABLE;
   const priority = EARLY_PRIORITIES.containers;
-  const sources = [NO_SOURCE, { address, prefixLength: 32 }];
+  const sources = [NO_SOURCE, toHostCidr(address)];
   return {
     purpose: 'containers',
     families: [4],

@@ -11,7 +11,7 @@ import type { PolicyRoutingSpec } from '../linux/policy-routing.ts';
 export interface BootProtection {
   /** The destinations whose packets may leave only through the overlay bridge. */
   readonly networks?: readonly Cidr[];
-  /** For each family, the ports that lead to other hosts, such as `tcp dport 80`. */
+  /** The ports that lead to other hosts, such as `tcp dport 80`, grouped by address family. */
   readonly published?: readonly {
     readonly ports: readonly string[];
     readonly nonClients: readonly Cidr[];

@@ -54,6 +54,7 @@ export type AddressConflictChecker = (cidr: Cidr) => string | null;
 export class ExposedAddressManager {
   readonly #bridge: Bridge;
   readonly #context: HostNetworkContext;
+  readonly #createCheck: () => AddressConflictChecker;
   /** This host's overlay addresses, keyed by CIDR. Holds at most MAX_EXPOSURES entries. */
   readonly #exposures = createFactMap<
     string,
@@ -67,7 +68,13 @@ export class ExposedAddressManager {
   /** A new address that waits for its firewall rules, and may yet fail to reach the bridge. */
   readonly #pendingCidr = new OwnedFact<string | null>(null);
 
-  constructor(context: HostNetworkContext, bridge: Bridge) {
+  /** @param createCheck Called only if an address is missing, as it lists the host's routes. */
+  constructor(
+    context: HostNetworkContext,
+    bridge: Bridge,
+    createCheck: () => AddressConflictChecker,
+  ) {
+    this.#createCheck = createCheck;
     this.#bridge = bridge;
     this.#context = context;
     context.env.health.watch(() =>
@@ -132,8 +139,8 @@ export class ExposedAddressManager {
    * Puts the saved addresses on the bridge at startup. Call this only once the firewall rules are
    * in place, because the route of an address lets other machines into the overlay.
    */
-  restoreAddresses(createCheck: () => AddressConflictChecker): void {
-    this.#restoreMissing(this.#bridge.requireLink().bridge, createCheck);
+  restoreAddresses(): void {
+    this.#restoreMissing(this.#bridge.requireLink().bridge);
   }
 
   /**
@@ -211,8 +218,8 @@ export class ExposedAddressManager {
    * Restores exposed addresses that another program removed from the bridge, and returns how many
    * were restored.
    */
-  repairAddresses(bridge: LinkState, createCheck: () => AddressConflictChecker): number {
-    const restored = this.#restoreMissing(bridge, createCheck);
+  repairAddresses(bridge: LinkState): number {
+    const restored = this.#restoreMissing(bridge);
     const text =
       'an overlay address of this host was removed from the bridge; restoring it (use "weave hide" to remove it)';
     for (const cidr of restored) this.#context.env.log.warn(text, { cidr, bridge: bridge.name });
@@ -222,23 +229,23 @@ export class ExposedAddressManager {
   /**
    * Adds the host's overlay addresses that are missing from the bridge, unless they conflict with
    * a route. Returns the addresses that were added.
-   * @param createCheck Called only if an address is missing, because it lists the host's routes.
    */
-  #restoreMissing(bridge: LinkState, createCheck: () => AddressConflictChecker): string[] {
-    const lost = [...this.#exposures].flatMap(([text, { cidr }]) => {
-      const missing = this.#missingAddresses(bridge, cidr);
-      return missing.length === 0 ? [] : [{ text, cidr, missing }];
-    });
+  #restoreMissing(bridge: LinkState): string[] {
+    const restored: string[] = [];
     const withheld = new Map<string, string>();
     let check: AddressConflictChecker | undefined;
-    for (const { text, cidr, missing } of lost) {
-      check ??= createCheck();
+    for (const [text, { cidr }] of this.#exposures) {
+      const missing = this.#missingAddresses(bridge, cidr);
+      if (missing.length === 0) continue;
+      check ??= this.#createCheck();
       const problem = check(cidr);
-      if (problem === null) this.#add(bridge, missing);
-      else withheld.set(text, problem);
+      if (problem === null) {
+        this.#add(bridge, missing);
+        restored.push(text);
+      } else withheld.set(text, problem);
     }
     this.#withheldReasons = withheld;
-    return lost.map(({ text }) => text).filter((text) => !withheld.has(text));
+    return restored;
   }
 
   /**

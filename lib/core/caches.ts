@@ -5,3 +5,9 @@ export function memoise<K extends object, V>(build: (key: K) => V): (key: K) => 
   const cache = new WeakMap<K, V>();
   return (key) => cache.getOrInsertComputed(key, () => build(key));
 }
+
+/** Returns a function that calls `build` on first use, and then keeps the result. */
+export function lazy<T extends object>(build: () => T): () => T {
+  let value: T | undefined;
+  return () => (value ??= build());
+}

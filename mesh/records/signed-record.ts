@@ -111,6 +111,16 @@ export interface RecordSubscriber<T> {
   readonly onRecords: (origin: PeerName, records: readonly T[]) => void;
 }
 
+/** Returns a subscriber that keeps each host's only record of a type in a map. */
+export const keepOnePerHost = <T>(
+  byHost: Pick<Map<PeerName, T>, 'set' | 'delete'>,
+  decode: (content: Uint8Array) => T,
+): RecordSubscriber<T> => ({
+  decode,
+  onRecords: (host, [record]) =>
+    record === undefined ? byHost.delete(host) : byHost.set(host, record),
+});
+
 /** The interface through which components publish and subscribe to records. */
 export interface RecordPubSub {
   /** Registers the subscriber for a record type, and passes it the stored records. */

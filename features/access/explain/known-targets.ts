@@ -4,6 +4,7 @@
  */
 
 import { type DnsNameEntry, isLiveNameEntry } from '../../../dns/name-entry.ts';
+import { lazy } from '../../../lib/core/caches.ts';
 import { isContainerId } from '../../../lib/core/containers.ts';
 import { stripDnsDomain, toDnsLabel } from '../../../lib/core/domain-name.ts';
 import { type Cidr, parseCidr, parseIpOrNull, toHostCidr } from '../../../lib/core/ip.ts';
@@ -37,12 +38,8 @@ export class KnownTargets {
   readonly domain: string;
   readonly ruleNames: Enforcement['names'];
   readonly #context: WithDns<CommandContext>;
-  #names?: ReadonlySet<string>;
-  #allNames?: ReadonlySet<string>;
-  #networks?: readonly Cidr[];
-  #projects?: ReadonlyMap<string, ReadonlySet<string>>;
-  #idle?: ReadonlyMap<string, PeerName>;
-  #absent?: ReadonlyMap<string, PeerName>;
+  readonly #projects = lazy(() => indexProjects(this.#context.names.table.all(), this.domain));
+  readonly #idle = lazy(() => listIdleNames(this.#context));
 
   constructor(context: WithDns<CommandContext>) {
     this.#context = context;
@@ -51,37 +48,28 @@ export class KnownTargets {
   }
 
   /** Returns all hosts' names, and the targets that match this host, its workloads or its VMs. */
-  names(): ReadonlySet<string> {
-    this.#names ??= listKnownNames(this.#context);
-    return this.#names;
-  }
+  readonly names = lazy(() => listKnownNames(this.#context));
 
   /** Returns every name that a host or a workload has, including the stopped ones. */
-  allNames(): ReadonlySet<string> {
-    const { names } = this.#context;
-    this.#idle ??= listIdleNames(this.#context);
-    this.#allNames ??= new Set([
-      ...[...names.table.all()]
-        .filter(isLiveNameEntry)
-        .map(({ hostname }) => stripDnsDomain(hostname, this.domain)),
+  readonly allNames = lazy((): ReadonlySet<string> => {
+    const inDns = [...this.#context.names.table.all()]
+      .filter(isLiveNameEntry)
+      .map(({ hostname }) => stripDnsDomain(hostname, this.domain));
+    return new Set([
+      ...inDns,
       ...this.names(),
-      ...this.#idle.keys(),
+      ...this.#idle().keys(),
       ...this.absentHosts().keys(),
     ]);
-    return this.#allNames;
-  }
+  });
 
   /** Returns the names of Compose services without their projects, such as `db` for `db.shop`. */
   serviceNames(): Iterable<string> {
-    this.#projects ??= indexProjects(this.#context.names.table.all(), this.domain);
-    return this.#projects.keys();
+    return this.#projects().keys();
   }
 
   /** Returns the overlay's subnets, the advertised LANs and the addresses that have a DNS name. */
-  networks(): readonly Cidr[] {
-    this.#networks ??= listKnownNetworks(this.#context);
-    return this.#networks;
-  }
+  readonly networks = lazy(() => listKnownNetworks(this.#context));
 
   explainMissingGrant(name: string): { reason: string; fix: string } | null {
     const missing = this.#context.grants?.explain(name);
@@ -90,31 +78,23 @@ export class KnownTargets {
 
   /** Returns the Compose projects in which a name exists, such as `shop` for `db` in `db.shop`. */
   projectsOf(name: string): string[] {
-    this.#projects ??= indexProjects(this.#context.names.table.all(), this.domain);
-    return [...(this.#projects.get(name) ?? [])].sort();
+    return [...(this.#projects().get(name) ?? [])].sort();
   }
 
   /** Returns the members that are unreachable, by host name. */
-  absentHosts(): ReadonlyMap<string, PeerName> {
+  readonly absentHosts = lazy((): ReadonlyMap<string, PeerName> => {
     const { authority, mesh } = this.#context;
-    this.#absent ??= new Map(
-      authority.members
-        .list()
-        .flatMap(({ name }) =>
-          isHostAbsent(mesh, name) ? [[authority.nicknameOf(name), name]] : [],
-        ),
-    );
-    return this.#absent;
-  }
+    const absent = authority.members.list().filter(({ name }) => isHostAbsent(mesh, name));
+    return new Map(absent.map(({ name }) => [authority.nicknameOf(name), name]));
+  });
 
   /** Returns the host that last had a name or network, or null if it has never been seen. */
   findLastHost(endpoint: string): { name: string; isAbsent: boolean } | null {
     const { authority, mesh } = this.#context;
-    this.#idle ??= listIdleNames(this.#context);
     const host =
       this.absentHosts().get(endpoint) ??
       this.ruleNames.history.lastHosts.get(endpoint) ??
-      this.#idle.get(endpoint);
+      this.#idle().get(endpoint);
     if (host === undefined) return null;
     return { name: authority.nicknameOf(host), isAbsent: isHostAbsent(mesh, host) };
   }

@@ -18,16 +18,13 @@ import type { Problem } from '../../../lib/core/problem.ts';
 import { TRAFFIC_LIMITED } from '../../../lib/health/problems.ts';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
 import type { AccessContext } from '../context.ts';
-import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.ts';
+import type { Enforcement } from '../enforcement.ts';
+import type { RuleFaultExchange } from '../rules/rule-faults.ts';
 import { listOpenings, PROTOCOL_NUMBERS } from './openings.ts';
 
 interface AdminGateContext extends AccessContext {
   readonly authority: PolicyAuthority;
-  readonly enforcement: {
-    readonly rules: { readonly isFlat: boolean };
-    readonly exemption: RuleFault | null;
-    readonly isUpToDate: boolean;
-  };
+  readonly enforcement: Pick<Enforcement, 'rules' | 'exemption' | 'isUpToDate'>;
   readonly faults: Pick<RuleFaultExchange, 'isKubernetesNode'>;
 }
 

@@ -201,14 +201,13 @@ export class GrantService {
 
   /** Returns the names of an address that only its own host accepts, for lack of a grant. */
   listUngrantedNames(address: Ip): string[] {
-    const workers = [...this.#authority.members.grants.byWorker.keys()];
-    return this.#listUngranted(workers).flatMap((it) => (it.address === address ? it.subject : []));
+    return this.#listUngranted().flatMap((it) => (it.address === address ? it.subject : []));
   }
 
   /** Explains why the workload with this name or address is refused, or returns null. */
   explain(nameOrAddress: string): { reason: string; fix: string; blocksTraffic: boolean } | null {
-    const missing = this.#listUngranted([...this.#authority.members.grants.byWorker.keys()]).find(
-      ({ subject, address }) => [subject, address].includes(nameOrAddress),
+    const missing = this.#listUngranted().find(({ subject, address }) =>
+      [subject, address].includes(nameOrAddress),
     );
     if (missing === undefined) return null;
     const { host, subject, address } = missing;
@@ -220,7 +219,7 @@ export class GrantService {
       fix: this.#advise(host, [subject]),
       blocksTraffic: this.#groups
         .filter((group) => !localOnly.some((each) => each === group.subject))
-        .some((group) => isRefused(group, host, parseIpOrNull(address ?? ''))),
+        .some((group) => isRefused(group, host, parseIpOrNull(address))),
     };
   }
 
@@ -280,9 +279,7 @@ export class GrantService {
     }));
   }
 
-  #listUngranted(
-    hosts: readonly PeerName[],
-  ): { host: PeerName; subject: string; address: string | null }[] {
+  #listUngranted(hosts = [...this.#authority.members.grants.byWorker.keys()]) {
     const containers = this.#context.facts.ungrantedContainers.value;
     return [...containers, ...(this.#names?.listUngranted(hosts) ?? [])];
   }
@@ -338,7 +335,6 @@ export class GrantService {
     return `if you put it there, run '${formatGrantCommand(this.#nameOf(host), subjects)}' on an admin`;
   }
 
-  /** The name is pasted into commands, so an uncertified nickname will not do. */
   #nameOf(host: PeerName): string {
     return this.#authority.members.hostNames.labelOf(host);
   }

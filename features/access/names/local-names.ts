@@ -118,7 +118,7 @@ export function nextLocalNames(
   const { workloads, formerByPort } = nextWorkloadNames(previous.saved, holders, evaluator, found);
   const { vms, labelsByVm } = nextVmNames(previous, holders.vms, evaluator, found);
   const { self, gatewaysOf } = evaluator.facts;
-  const inOwnLans = [...evaluator.namedAddresses.keys()].filter(
+  const inOwnLans = [...evaluator.namedAddresses().keys()].filter(
     (address) => !isIpv6(address) && gatewaysOf(address).includes(self),
   );
   // Warn about names from other hosts or VMs that would have widened access to a local target.

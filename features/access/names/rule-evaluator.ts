@@ -3,6 +3,7 @@
 import type { DnsNameEntry } from '../../../dns/name-entry.ts';
 import { isAddressRecord } from '../../../dns/name-entry.ts';
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
+import { lazy } from '../../../lib/core/caches.ts';
 import { stripDnsDomain } from '../../../lib/core/domain-name.ts';
 import type { Fact } from '../../../lib/core/facts.ts';
 import {
@@ -86,9 +87,14 @@ export class RuleEvaluator {
   readonly #meanings: Meanings;
   readonly #positions = new Map<string, number>();
   readonly #subnetTargets: { readonly target: string; readonly network: Cidr }[] = [];
-  #matchesByName: ReadonlyMap<string, readonly TargetMatch[]> | undefined;
-  #matchesByAddress: ReadonlyMap<Ip, readonly TargetMatch[]> | undefined;
-  #addressesByTarget: Map<string, Ip[]> | undefined;
+  readonly #matchesByName = lazy(() => this.#indexTargets(({ names }) => names));
+  readonly #addressesByTarget = lazy(() => {
+    const index = new Map<string, Ip[]>();
+    for (const address of this.namedAddresses().keys())
+      for (const to of this.match({ addresses: [address], labels: [] }).applied)
+        if (isNamedEndpoint(to)) index.getOrInsert(to, []).push(address);
+    return index;
+  });
 
   constructor(rules: readonly AllowRule[], facts: NameFacts, meanings: Meanings) {
     this.rules = rules;
@@ -158,15 +164,11 @@ export class RuleEvaluator {
   }
 
   #matchesNamed(name: string): readonly TargetMatch[] {
-    this.#matchesByName ??= this.#indexTargets(({ names }) => names);
-    return this.#matchesByName.get(name) ?? [];
+    return this.#matchesByName().get(name) ?? [];
   }
 
   /** The named targets that match each address, ignoring names that VMs chose for themselves. */
-  get namedAddresses(): ReadonlyMap<Ip, readonly TargetMatch[]> {
-    this.#matchesByAddress ??= this.#indexTargets(({ addresses }) => addresses);
-    return this.#matchesByAddress;
-  }
+  readonly namedAddresses = lazy(() => this.#indexTargets(({ addresses }) => addresses));
 
   #indexTargets<Key>(listRanks: (meaning: TargetMeaning) => Iterable<readonly [Key, number]>) {
     const index = new Map<Key, TargetMatch[]>();
@@ -182,7 +184,7 @@ export class RuleEvaluator {
       ...labels
         .flatMap((label) => this.#matchesNamed(label))
         .map(({ target, rank }) => ({ target, rank: rank + (isVm ? GUEST_NAME_PENALTY : 0) })),
-      ...addresses.flatMap((address) => this.namedAddresses.get(address) ?? []),
+      ...addresses.flatMap((address) => this.namedAddresses().get(address) ?? []),
       ...this.#subnetTargets
         .filter(({ network }) => addresses.some((address) => cidrContains(network, address)))
         .map(({ target }) => ({ target, rank: OWN_NAME_RANK })),
@@ -209,13 +211,7 @@ export class RuleEvaluator {
    * An address is left out if a target with a lower rank matches it.
    */
   targetAddresses(target: string): readonly Ip[] {
-    if (this.#addressesByTarget === undefined) {
-      this.#addressesByTarget = new Map();
-      for (const address of this.namedAddresses.keys())
-        for (const to of this.match({ addresses: [address], labels: [] }).applied)
-          if (isNamedEndpoint(to)) this.#addressesByTarget.getOrInsert(to, []).push(address);
-    }
-    return this.#addressesByTarget.get(target) ?? [];
+    return this.#addressesByTarget().get(target) ?? [];
   }
 
   /** Returns whether a rule's source matches an address. */

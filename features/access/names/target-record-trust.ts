@@ -174,8 +174,7 @@ export class RecordIndex {
     for (const record of records) {
       const known = this.positionOf(record, record.origin, record.scope);
       if (known === null) {
-        const positions = this.#positionsByName.get(record.name) ?? [];
-        this.#positionsByName.set(record.name, [...positions, this.all.length]);
+        this.#positionsByName.getOrInsert(record.name, []).push(this.all.length);
         this.all.push(record);
         continue;
       }

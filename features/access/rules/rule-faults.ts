@@ -7,7 +7,7 @@ import { createFactMap } from '../../../lib/core/facts.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
 import { parseReasonCode } from '../../../lib/core/untrusted-text.ts';
 import type { Mesh } from '../../../mesh/mesh.ts';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { HOST_RECORD_TYPE, keepOnePerHost } from '../../../mesh/records/signed-record.ts';
 
 const RULE_FAULT_TEXTS = {
   kubernetes: 'Kubernetes node',
@@ -43,19 +43,16 @@ export class RuleFaultExchange {
   readonly #mesh: Mesh;
   readonly #findLocalFault: () => RuleFault | null;
   /** The fault that each remote host has published. Holds at most one entry for each host. */
-  readonly #remoteFaults = createFactMap<PeerName, RuleFault>();
+  readonly #remoteFaults = createFactMap<PeerName, RuleFaultCode>();
   #publishedCode = '';
 
   constructor(mesh: Mesh, findLocalFault: () => RuleFault | null) {
     this.#mesh = mesh;
     this.#findLocalFault = findLocalFault;
-    mesh.records.subscribe(HOST_RECORD_TYPE.ruleFault, {
-      decode: decodeRuleFault,
-      onRecords: (host, [code]) =>
-        code
-          ? this.#remoteFaults.set(host, createRuleFault(code))
-          : this.#remoteFaults.delete(host),
-    });
+    mesh.records.subscribe(
+      HOST_RECORD_TYPE.ruleFault,
+      keepOnePerHost(this.#remoteFaults, decodeRuleFault),
+    );
   }
 
   /** Publishes this host's fault if it has changed. */
@@ -67,16 +64,17 @@ export class RuleFaultExchange {
   }
 
   isKubernetesNode(host: PeerName): boolean {
-    return this.#remoteFaults.get(host)?.code === 'kubernetes';
+    return this.#remoteFaults.get(host) === 'kubernetes';
   }
 
   /** Lists the hosts that do not fully enforce the rules, formatted like `host4 (Weave Net 2)`. */
   listUnenforcingHosts(): string[] {
     const { records, topology } = this.#mesh;
     const hosts = this.#mesh.listPeers().flatMap(({ name, nickname }) => {
+      const code = this.#remoteFaults.get(name);
       const published =
-        name === topology.self.name ? this.#findLocalFault() : this.#remoteFaults.get(name);
-      const fault = records.publishesRecords(name) ? published?.text : 'Weave Net 2';
+        name === topology.self.name ? this.#findLocalFault()?.text : code && RULE_FAULT_TEXTS[code];
+      const fault = records.publishesRecords(name) ? published : 'Weave Net 2';
       return fault ? `${nickname} (${fault})` : [];
     });
     return hosts.sort();

@@ -7,7 +7,7 @@
  * A packet that DNAT has translated is forwarded, so only the proxy's packets reach the input hook.
  */
 import { rejectUncounted } from '../../../host/firewall/rule-syntax.ts';
-import { parseIpOrNull } from '../../../lib/core/ip.ts';
+import { formatPortRange, parseIpOrNull } from '../../../lib/core/ip.ts';
 import type { HostPort } from '../engine-client.ts';
 import { isForIpv6, type PublishedPorts } from '../state.ts';
 
@@ -44,7 +44,7 @@ export function buildProxyRules(
       // nft 1.0.6 omits `meta nfproto` when it lists such a rule.
       address === '::' ? 'ip6 version 6' : `ip6 daddr ${address}`,
       ...(hasIpv6 || address !== '::' ? [`iifname != { "lo", "${gateway}" }`] : []),
-      `${protocol} dport ${first === last ? first : `${first}-${last}`}`,
+      `${protocol} dport ${formatPortRange({ first, last })}`,
       rejectUncounted('docker-proxy', protocol),
     ].join(' '),
   );

@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { createFactMap, untracked } from '../../../lib/core/facts.ts';
 import { anyCidrContains, type Ip, isLoopbackIp, selectFamily } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { HOST_RECORD_TYPE, keepOnePerHost } from '../../../mesh/records/signed-record.ts';
 import { type GatewayContext, listExposedCidrs } from '../context.ts';
 import { decodeExitRecord, encodeExitRecord } from '../route-record.ts';
 import { EXIT_NODE_BYPASS_NETWORKS } from './exit-nft-tables.ts';
@@ -15,11 +15,7 @@ export type ExitOffers = Pick<ReadonlyMap<PeerName, readonly Ip[]>, 'get' | 'key
 export function exchangeExitOffers(context: GatewayContext): ExitOffers {
   const { mesh, store, env, scope, localPeer } = context;
   const offers = createFactMap<PeerName, readonly Ip[]>();
-  mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, {
-    decode: decodeExitRecord,
-    onRecords: (peer, [addresses]) =>
-      addresses ? offers.set(peer, addresses) : offers.delete(peer),
-  });
+  mesh.records.subscribe(HOST_RECORD_TYPE.exitNode, keepOnePerHost(offers, decodeExitRecord));
   const publisher = env.scheduler.follow('the offer of this exit node', () => {
     const addresses = store.state.isExitNode ? listOwnAddresses(context) : [];
     untracked(() => {

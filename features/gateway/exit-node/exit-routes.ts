@@ -10,7 +10,7 @@
 import { MARK_BITS } from '../../../host/firewall/layout.ts';
 import { renderTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import type { HostDeps } from '../../../host/linux/host-deps.ts';
-import { isDefaultRoute } from '../../../host/linux/link-state.ts';
+import { listUplinks } from '../../../host/linux/link-state.ts';
 import { type NetnsHandle, withNetlink } from '../../../host/linux/netns-manager.ts';
 import { TAILSCALE_BYPASS_MARK } from '../../../host/linux/other-tunnels.ts';
 import {
@@ -155,8 +155,6 @@ export function readListeningPorts(): number[] {
  * Source: ip-sysctl, net/ipv4/fib_frontend.c.
  */
 export function findStrictUplinks({ ip, sysctl, nft, netns }: HostDeps): Problem[] {
-  const defaultRoutes = ip.routes(netns.host).filter(isDefaultRoute);
-  const uplinks = [...new Set(defaultRoutes.flatMap(({ device }) => device || []))];
   // The kernel applies the higher of the global and the per-interface value.
   const read = (device: string, name: string): number =>
     Math.max(
@@ -170,7 +168,7 @@ export function findStrictUplinks({ ip, sysctl, nft, netns }: HostDeps): Problem
       .listChains(netns.host)
       .filter(({ table }) => !table.startsWith(NFT_TABLE))
       .some(({ hook }) => hook?.type === 'nat' && hook.number === PREROUTING);
-  return uplinks
+  return listUplinks(ip.routes(netns.host))
     .filter((device) => read(device, 'rp_filter') === 1 && read(device, 'src_valid_mark') === 0)
     .filter(mayPublishPorts)
     .map((device) =>

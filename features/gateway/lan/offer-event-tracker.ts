@@ -29,7 +29,7 @@ export class OfferEventTracker {
    * as a route withdrawal.
    */
   #reportedOffers: Map<PeerName, readonly string[]> | null = null;
-  /** For each gateway with an unreported route change, the time at which it is reported. */
+  /** The time at which each gateway's pending route change will be reported. */
   #pendingChanges = new Map<PeerName, number>();
 
   constructor(context: GatewayContext) {

@@ -30,10 +30,9 @@ import type { GatewayContext } from '../context.ts';
 import { ROUTE_UNSIGNED } from '../problems.ts';
 import { networkSchema, parseRoutedNetwork } from '../route-record.ts';
 
-interface Approval {
+interface Approval extends SavedPolicy {
   /** The network in canonical CIDR notation. */
   readonly network: string;
-  readonly cidr: Cidr;
   readonly gateway: PeerName;
   readonly keyId: string;
 }
@@ -41,7 +40,7 @@ interface Approval {
 export class RouteApprovals {
   readonly #authority: PolicyAuthority;
   readonly #policies: EnforcedPolicies;
-  readonly #parsed = derive(() => this.#parseEntries());
+  readonly #approvals = derive(() => this.#parseEntries());
 
   constructor({ store, env }: GatewayContext, authority: PolicyAuthority) {
     this.#authority = authority;
@@ -74,7 +73,7 @@ export class RouteApprovals {
    * a previous CA key and are still enforced, and unreadable ones.
    */
   networks(): string[] {
-    const approved = this.#approvals.filter(isEnforcedPolicy).map(({ network }) => network);
+    const approved = this.#approvals.value.filter(isEnforcedPolicy).map(({ network }) => network);
     const unreadable = [...this.#policies.unreadable].flatMap(
       ({ text }) => parseNetwork(text) ?? [],
     );
@@ -86,7 +85,7 @@ export class RouteApprovals {
     return this.networks()
       .map((network) => ({
         cidr: parseRoutedNetwork(network),
-        gateways: this.#approvals.flatMap((entry) =>
+        gateways: this.#approvals.value.flatMap((entry) =>
           entry.network === network && this.has(network, entry.gateway) ? entry.gateway : [],
         ),
       }))
@@ -95,7 +94,7 @@ export class RouteApprovals {
 
   /** Returns whether the gateway has an approval for the subnet, signed with the current CA key. */
   has(network: string, gateway: PeerName): boolean {
-    return this.#validFor(gateway).some((entry) => entry.network === network);
+    return this.#findValid(network, gateway) !== undefined;
   }
 
   /**
@@ -103,14 +102,14 @@ export class RouteApprovals {
    */
   describe(network: string, offeredBy: readonly PeerName[]): RouteGatewayInfo[] {
     const { members, nicknameOf } = this.#authority;
-    const signed = this.#approvals.filter(
+    const signed = this.#approvals.value.filter(
       (entry) => entry.network === network && entry.status === 'signed',
     );
     return [...new Set([...offeredBy, ...signed.map(({ gateway }) => gateway)])].map((name) => {
       const isOffered = offeredBy.includes(name);
-      const approval = (isOffered ? this.#validFor(name) : signed).find(
-        (entry) => entry.network === network && entry.gateway === name,
-      );
+      const approval = isOffered
+        ? this.#findValid(network, name)
+        : signed.find(({ gateway }) => gateway === name);
       // The gateway's name is printed in a command that the user may paste into a root shell.
       return {
         gateway: members.hostNames.labelOf(name),
@@ -190,16 +189,20 @@ export class RouteApprovals {
 
   #find(network: string, gateway: PeerName): SavedPolicy[] {
     this.#policies.update();
-    return this.#approvals.filter(
+    return this.#approvals.value.filter(
       (entry) => entry.network === network && entry.gateway === gateway,
     );
   }
 
-  /** Returns the signed route approvals that match the gateway's current host key. */
-  #validFor(gateway: PeerName): (Approval & SavedPolicy)[] {
+  /** Returns the signed approval that matches the gateway's current host key. */
+  #findValid(network: string, gateway: PeerName): Approval | undefined {
     const keyId = this.#authority.members.store.acceptedKeyOf(gateway)?.keyId;
-    return this.#approvals.filter(
-      (entry) => entry.status === 'signed' && entry.gateway === gateway && entry.keyId === keyId,
+    return this.#approvals.value.find(
+      (entry) =>
+        entry.status === 'signed' &&
+        entry.network === network &&
+        entry.gateway === gateway &&
+        entry.keyId === keyId,
     );
   }
 
@@ -211,11 +214,7 @@ export class RouteApprovals {
     );
   }
 
-  get #approvals(): readonly (Approval & SavedPolicy)[] {
-    return this.#parsed.value;
-  }
-
-  #parseEntries(): (Approval & SavedPolicy)[] {
+  #parseEntries(): Approval[] {
     return this.#policies.entries.flatMap((entry) => {
       const approval = parseApproval(entry.text);
       return approval === null || this.#policies.unreadable.has(entry)
@@ -226,13 +225,13 @@ export class RouteApprovals {
 }
 
 /** Parses the text of an approval. Returns null unless it is exactly in the canonical format. */
-function parseApproval(text: string): Approval | null {
+function parseApproval(text: string): Omit<Approval, keyof SavedPolicy> | null {
   const [, network = '', name = '', keyId = ''] = /^(\S+) (\S+) ([0-9a-f]{32})$/.exec(text) ?? [];
   const cidr = parseOrNull(parseRoutedNetwork, network);
   const gateway = parseOrNull(parsePeerName, name);
   if (cidr === null || gateway === null) return null;
   const isCanonical = formatCidr(cidr) === network && formatPeerName(gateway) === name;
-  return isCanonical ? { network, cidr, gateway, keyId } : null;
+  return isCanonical ? { network, gateway, keyId } : null;
 }
 
 /** Returns the network with which the text of an approval starts, or null if there is none. */

@@ -25,7 +25,7 @@ import { createFactMap } from '../../../lib/core/facts.ts';
 import { hasPassed } from '../../../lib/core/io/deadlines.ts';
 import { formatPeerName, type PeerName, parsePeerName } from '../../../lib/core/peer-name.ts';
 import { sh } from '../../../lib/core/shell.ts';
-import { HOST_RECORD_TYPE } from '../../../mesh/records/signed-record.ts';
+import { HOST_RECORD_TYPE, keepOnePerHost } from '../../../mesh/records/signed-record.ts';
 import { type GatewayContext, listExposedCidrs } from '../context.ts';
 import {
   decodeRouteRecord,
@@ -64,11 +64,10 @@ export class RouteDirectory {
   constructor(context: GatewayContext) {
     const { authority, mesh, env } = context;
     this.#context = context;
-    mesh.records.subscribe(HOST_RECORD_TYPE.routes, {
-      decode: decodeRouteRecord,
-      onRecords: (host, [record]) =>
-        record ? this.#records.set(host, record) : this.#records.delete(host),
-    });
+    mesh.records.subscribe(
+      HOST_RECORD_TYPE.routes,
+      keepOnePerHost(this.#records, decodeRouteRecord),
+    );
     this.approvals = authority && new RouteApprovals(context, authority);
     this.#startedAtMs = env.clock.nowMs();
     const follower = env.scheduler.follow('the known gateways', () => this.update());
@@ -243,21 +242,21 @@ export class RouteDirectory {
 
   #gatewaysByNetwork(): Map<string, Gateway[]> {
     const { store, env } = this.#context;
-    const all = Object.entries(store.state.knownGateways).flatMap(([key, advertisement]) => {
-      const name = parsePeerName(key);
-      const { addresses, offers } = advertisement;
-      const lostAtMs = this.#lostAtMs.get(name) ?? this.#startedAtMs;
-      const isPresent = !hasPassed(env.clock, lostAtMs + GATEWAY_GRACE_MS);
-      return offers.map((offer) => {
-        return { name, addresses, offer, isAvailable: isPresent && offer.isActive };
-      });
-    });
-    const byNetwork = new Map<string, Gateway[]>();
-    for (const gateway of all.sort((a, b) => a.offer.rank - b.offer.rank || a.name - b.name)) {
-      const { network } = gateway.offer;
-      byNetwork.getOrInsert(network, []).push(gateway);
-    }
-    return byNetwork;
+    const all = Object.entries(store.state.knownGateways).flatMap(
+      ([key, { addresses, offers }]) => {
+        const name = parsePeerName(key);
+        const lostAtMs = this.#lostAtMs.get(name) ?? this.#startedAtMs;
+        const isPresent = !hasPassed(env.clock, lostAtMs + GATEWAY_GRACE_MS);
+        return offers.map((offer) => ({
+          name,
+          addresses,
+          offer,
+          isAvailable: isPresent && offer.isActive,
+        }));
+      },
+    );
+    all.sort((a, b) => a.offer.rank - b.offer.rank || a.name - b.name);
+    return Map.groupBy(all, ({ offer }) => offer.network);
   }
 
   /** Returns a message for each host that cannot fully use the route to a network. */

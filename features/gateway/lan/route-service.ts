@@ -5,7 +5,7 @@
 
 import { isDeepStrictEqual } from 'node:util';
 import { createLanProber, type LanProber } from '../../../host/linux/lan-prober.ts';
-import { isDefaultRoute } from '../../../host/linux/link-state.ts';
+import { isDefaultRoute, listUplinks } from '../../../host/linux/link-state.ts';
 import { withNetlink } from '../../../host/linux/netns-manager.ts';
 import {
   EXIT_ROUTE,
@@ -162,9 +162,9 @@ export class LanRouteService {
       ...previous,
       ...options,
     };
-    const routes = previous === undefined ? [...others, added] : store.state.routes;
+    const { routes } = store.state;
     store.update({
-      routes: routes.map((offer) => (offer === previous ? added : offer)),
+      routes: previous ? routes.with(routes.indexOf(previous), added) : [...routes, added],
     });
     return isSigned;
   }
@@ -220,8 +220,7 @@ export class LanRouteService {
     const lans = routes.flatMap(
       ({ network }) => findLanLink(host, parseRoutedNetwork(network)) ?? [],
     );
-    const uplinks = needsUplinks ? host.routes.filter(isDefaultRoute) : [];
-    return [...lans.map(({ name }) => name), ...uplinks.flatMap(({ device }) => device || [])];
+    return [...lans.map(({ name }) => name), ...(needsUplinks ? listUplinks(host.routes) : [])];
   }
 
   /** Checks each route against the kernel's routing decision, and sends probes along it. */

@@ -12,8 +12,8 @@ import {
 } from '../../../lib/api/network-policy-endpoints.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import {
+  anyCidrContains,
   type Cidr,
-  cidrContains,
   type Ip,
   ipFamily,
   isLoopbackIp,
@@ -58,8 +58,7 @@ export interface ExplainContext {
 }
 
 export const isInPodRange = ({ podSubnet, ipv6Mapping }: ExplainContext, address: Ip): boolean =>
-  podSubnet !== undefined &&
-  ipv6Mapping.withDerived([podSubnet]).some((range) => cidrContains(range, address));
+  podSubnet !== undefined && anyCidrContains(ipv6Mapping.withDerived([podSubnet]), address);
 
 /**
  * Resolves the ends of a connection, and pairs their addresses by IP family.

@@ -6,13 +6,11 @@ import { TABLES } from '../../../host/firewall/layout.ts';
 import { renderDeleteTablesScript } from '../../../host/firewall/nft-table-spec.ts';
 import type { HostDeps } from '../../../host/linux/host-deps.ts';
 import { writeTablesOnce } from '../../../host/reconciler/table-writer.ts';
+import { NFT_FAMILIES } from '../../../lib/sys/netlink/nftables-attributes.ts';
 import type { PolicyContext, PolicyService } from './policy-service.ts';
 
 export { createPolicyRoutes } from './http-routes.ts';
 export type { PolicyService };
-
-/** The kernel's numbers for the nftables families (`NFPROTO_*`). */
-const FAMILY_NUMBERS = { inet: 1, bridge: 7 } as const;
 
 /**
  * Creates the service that enforces Kubernetes network policies. If policies are disabled, it
@@ -35,7 +33,7 @@ async function removeLeftoverRules({ nft, netns }: HostDeps): Promise<void> {
   const chains = nft.listChains(netns.host);
   // Naming a table of a family that the kernel lacks would fail the whole transaction.
   const tables = TABLES.networkPolicies.filter(({ family, name }) =>
-    chains.some((chain) => chain.table === name && chain.family === FAMILY_NUMBERS[family]),
+    chains.some((chain) => chain.table === name && chain.family === NFT_FAMILIES[family]),
   );
   if (tables.length > 0) await writeTablesOnce({ nft, netns }, renderDeleteTablesScript(tables));
 }

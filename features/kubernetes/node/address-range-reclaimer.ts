@@ -274,7 +274,7 @@ export class AddressRangeReclaimer {
 
   /** @param uid The Node's UID according to the API server, or null if there is no such Node. */
   handleNodeLookup(uid: string | null, nowMs: number): void {
-    const { action } = this.#state as { action: AddressReclaimAction };
+    const action = this.#action;
     if (action.kind !== 'look-up') return;
     // If the cached node list is stale, try again later.
     if (uid !== (this.#nodes?.get(action.node) ?? null))
@@ -294,7 +294,7 @@ export class AddressRangeReclaimer {
    * that peer from the peer list in the `weave-net` ConfigMap.
    */
   handleRemoved(): void {
-    const { action } = this.#state as { action: AddressReclaimAction };
+    const action = this.#action;
     if (action.kind !== 'remove') return;
     this.#removedPeer = action.peer;
     this.#write(removePeerFromClusterRecord(this.#record, action.peer));
@@ -307,7 +307,7 @@ export class AddressRangeReclaimer {
    * deletes that peer from the list of removed peers in the `weave-net` ConfigMap.
    */
   handleCleared(): void {
-    const { action } = this.#state as { action: AddressReclaimAction };
+    const action = this.#action;
     if (action.kind === 'clear')
       this.#write(removeFormerPeerFromClusterRecord(this.#record, action.peer));
   }
@@ -317,7 +317,7 @@ export class AddressRangeReclaimer {
    * reported through the `problem` property, unless the failed action was `clear`.
    */
   handleFailure(reason: string, nowMs: number): void {
-    const { action } = this.#state as { action: AddressReclaimAction };
+    const action = this.#action;
     if (action.kind === 'clear') {
       // A failure here usually means that the removed peer is still running. Check it again later.
       this.#clearAtMs.set(action.peer, nowMs + RECHECK_DELAY_MS);
@@ -334,6 +334,11 @@ export class AddressRangeReclaimer {
       kind: 'resting',
       atMs: nowMs + withJitter(this.#backoffMs, this.#deps.random()),
     };
+  }
+
+  /** The action whose outcome the caller reports. */
+  get #action(): AddressReclaimAction {
+    return (this.#state as { action: AddressReclaimAction }).action;
   }
 
   #decide(nowMs: number): void {

@@ -13,7 +13,6 @@
  * retried with a backoff that grows from one second to ten seconds.
  */
 
-import { EventEmitter, once } from 'node:events';
 import type { PeerRemovalOptions } from '../../../ipam/allocator-types.ts';
 import type { ClusterNodeReport } from '../../../lib/api/status-report.ts';
 import type { Env } from '../../../lib/core/env.ts';
@@ -102,7 +101,7 @@ export class ClusterMembershipController {
   #timer: NodeJS.Timeout | undefined;
   #targetsTimer: NodeJS.Timeout | undefined;
   #dialTargetsKey: string | null = null;
-  readonly #events = new EventEmitter();
+  readonly #listed = Promise.withResolvers<void>();
   #lastProblem: string | null = null;
   #listedInClusterUid: string | null = null;
   /** The UID of the last Node that described this machine. */
@@ -186,9 +185,7 @@ export class ClusterMembershipController {
 
   /** Waits until the cluster's nodes have been listed. Returns false on timeout. */
   async waitForNodes(timeoutMs = NODES_TIMEOUT_MS): Promise<boolean> {
-    if (this.nodes.isComplete) return true;
-    const signal = AbortSignal.timeout(timeoutMs);
-    await once(this.#events, 'listed', { signal }).catch(() => {});
+    if (!this.nodes.isComplete) await waitAtMost(this.#listed.promise, timeoutMs);
     return this.nodes.isComplete;
   }
 
@@ -220,7 +217,7 @@ export class ClusterMembershipController {
   /** Returns the other nodes that the router is expected to reach. */
   reportNodes(): readonly ClusterNodeReport[] {
     const { nodeName, connectsToNodes } = this.#deps.kubernetes;
-    const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
+    const peers = this.#mapPeersByNode();
     return (connectsToNodes ? this.nodes.otherNodes(nodeName) : []).map((node) => ({
       ...node,
       peer: peers.get(node.name) ?? null,
@@ -249,13 +246,12 @@ export class ClusterMembershipController {
     const { clock } = this.#deps.env;
     const random = (): number => this.#deps.env.random.float();
     const self = { peer, node: this.#deps.kubernetes.nodeName };
-    const isReady = (node: string): boolean => this.nodes.stateOf(node)?.isReady ?? false;
     this.#router = router;
     this.#listedInClusterUid = null;
     this.#deletedNodeTracker = new DeletedNodeTracker(peer);
     this.#reclaimer = new AddressRangeReclaimer(
       self,
-      { random, isReady, ...(isMember && { isMember, isEncrypted: true }) },
+      { random, isReady: this.#isReady, ...(isMember && { isMember, isEncrypted: true }) },
       clock.nowMs(),
     );
     this.#nodesChanged();
@@ -280,7 +276,7 @@ export class ClusterMembershipController {
   listNodeNames(): Map<string, string> {
     dependOn(this);
     // Ignore the UID, because the cached record may predate the machine's new registration.
-    const peers = new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
+    const peers = this.#mapPeersByNode();
     const existing = [...peers].filter(([node]) => this.nodes.stateOf(node) !== undefined);
     return new Map(existing.map(([node, peer]) => [peer, node]));
   }
@@ -303,7 +299,7 @@ export class ClusterMembershipController {
     const snapshotOf = (record: ClusterRecord): ClusterMembershipSnapshot => ({
       record,
       nodes: this.nodes.uids,
-      isReady: (node) => this.nodes.stateOf(node)?.isReady ?? false,
+      isReady: this.#isReady,
       isInitializing: (node) => this.nodes.stateOf(node)?.families.length === 0,
       isMember,
     });
@@ -343,10 +339,16 @@ export class ClusterMembershipController {
     return null;
   }
 
+  readonly #isReady = (node: string): boolean => this.nodes.stateOf(node)?.isReady ?? false;
+
+  #mapPeersByNode(): Map<string, string> {
+    return new Map(this.#reclaimer?.record.peers.map(({ node, peer }) => [node, peer]));
+  }
+
   #nodesChanged(): void {
     announce(this);
     if (!this.nodes.isComplete) return;
-    this.#events.emit('listed');
+    this.#listed.resolve();
     this.checkOwnNode();
     if (this.#reclaimer === null) return;
     this.#scheduleTargetUpdate(

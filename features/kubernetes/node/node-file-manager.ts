@@ -8,6 +8,7 @@ import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as z from 'zod';
+import { WORKLOAD_VETH_NAME_PREFIX } from '../../../host/linux/interface-names.ts';
 import { createCniConfigRemover } from '../../../host/removable-resources.ts';
 import { findConflistProblems, updateConflist } from '../../../lib/api/cni-conflist-update.ts';
 import {
@@ -82,9 +83,6 @@ const mountedDirectories = (
   pluginDirectoryOnHost,
   configDirectory: join(hostRoot, 'etc/cni/net.d'),
 });
-
-/** The name prefix of a pod's host-side veth, both in this version and in Weave Net 2. */
-const POD_PREFIX = `${WEAVE_INTERFACE_NAME_PREFIX}pl`;
 
 /** Creates a `NodeFileManager` that uses the container runtime's actual CNI directories. */
 export async function createNodeFileManager(
@@ -284,7 +282,7 @@ export class NodeFileManager {
 
   hasPods(): boolean {
     const lines = readFileSync('/proc/thread-self/net/dev', 'utf8').split('\n');
-    return lines.some((line) => line.trimStart().startsWith(POD_PREFIX));
+    return lines.some((line) => line.trimStart().startsWith(WORKLOAD_VETH_NAME_PREFIX));
   }
 
   /** Returns the version whose router has last stored its state on this node, or null for none. */

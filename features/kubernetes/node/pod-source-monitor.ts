@@ -87,8 +87,7 @@ export class PodSourceMonitor {
     // A pod that has just been named may now be allowed to use its sources.
     if (await this.#lookUp(needed)) dropped = portSecurity.droppedSources();
     this.#dropped = new Map();
-    for (const { port, address } of dropped)
-      this.#dropped.set(port, [...(this.#dropped.get(port) ?? []), address]);
+    for (const { port, address } of dropped) this.#dropped.getOrInsert(port, []).push(address);
     await this.#sendEvent();
   }
 

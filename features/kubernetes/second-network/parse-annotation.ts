@@ -5,6 +5,7 @@
 import { CNI_INTERFACE_NAME_PATTERN } from '../../../lib/api/cni-endpoint.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import { parseIpOrNull } from '../../../lib/core/ip.ts';
+import { MAC_ADDRESS } from '../../../lib/core/mac.ts';
 import { toSafeWord } from '../../../lib/core/untrusted-text.ts';
 
 /**
@@ -16,8 +17,6 @@ export interface PodInterfaceRequest {
   readonly mac: string | null;
   readonly interfaceName: string | null;
 }
-
-const MAC = /^[0-9a-f]{2}(:[0-9a-f]{2}){5}$/i;
 
 /**
  * Parses the value of a pod's `weave.works/network` annotation. Returns null if the pod requests no
@@ -44,6 +43,6 @@ export function parseNetworkAnnotation(annotation: string | undefined): PodInter
 
 function classifyToken(token: string): keyof PodInterfaceRequest | null {
   if (parseIpOrNull(token) !== null) return 'ip';
-  if (MAC.test(token)) return 'mac';
+  if (MAC_ADDRESS.test(token.toLowerCase())) return 'mac';
   return CNI_INTERFACE_NAME_PATTERN.test(token) && token !== 'lo' ? 'interfaceName' : null;
 }

@@ -12,6 +12,7 @@ import {
   getCidrBounds,
   type Ip,
   ipFamily,
+  selectFamily,
 } from '../../../../lib/core/ip.ts';
 import { formatIpv4, type Ipv4 } from '../../../../lib/core/numeric-ipv4.ts';
 import {
@@ -138,7 +139,7 @@ function deniesUnknownPods(
 /** Returns the sets that hold the pod ranges, with their names. */
 export const buildPodRangeSets = (ranges: readonly Cidr[]): [string, NamedSet][] =>
   FAMILIES.map((family) => {
-    const elements = ranges.filter(({ address }) => ipFamily(address) === family).map(formatCidr);
+    const elements = selectFamily(family, ranges).map(formatCidr);
     return [podRangeSetName(family), { family, type: 'range', elements: new Set(elements) }];
   });
 

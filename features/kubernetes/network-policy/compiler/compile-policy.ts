@@ -17,6 +17,7 @@ import {
   getCidrBounds,
   type Ip,
   ipFamily,
+  selectFamily,
   toHostCidr,
 } from '../../../../lib/core/ip.ts';
 import {
@@ -217,7 +218,7 @@ function matchBlockWithExceptions(
     nameOf: (setFamily) => `${nodes.nameOf(setFamily)}-ranges`,
     elementsOfNode: (node, setFamily, podRanges) =>
       setFamily === family && nodes.includes(node)
-        ? podRanges.filter(({ address }) => ipFamily(address) === family).map(formatCidr)
+        ? selectFamily(family, podRanges).map(formatCidr)
         : [],
   };
   const pods = allPods();
@@ -304,7 +305,7 @@ function nodesIn(
 ): NftSetDefinition & { includes(node: Node): boolean } {
   const spans = blocks.map(({ cidr, except }) => ({
     span: getCidrBounds(cidr),
-    except: except.filter(({ address }) => ipFamily(address) === family).map(getCidrBounds),
+    except: selectFamily(family, except).map(getCidrBounds),
   }));
   const contains = ([first, last]: readonly [bigint, bigint], ip: Ip): boolean => {
     const [address] = getCidrBounds(toHostCidr(ip));

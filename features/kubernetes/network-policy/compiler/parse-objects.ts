@@ -11,6 +11,7 @@ import { toSafeWord } from '../../../../lib/core/untrusted-text.ts';
 import {
   BRIDGE_ADDRESS_ANNOTATION,
   getPodRuntimeUid,
+  isConditionTrue,
   STATIC_POD_UID_ANNOTATION,
 } from '../../client/object-fields.ts';
 import {
@@ -163,7 +164,7 @@ export function parseNode(raw: unknown, derivedIpv6: Ipv4ToIpv6Mapping): ObjectP
       uid: meta.uid ?? '',
       labels: new Map(Object.entries(meta.labels ?? {})),
       addresses: reported.flatMap(({ address }) => parseIpOrNull(address) ?? []),
-      bridgeAddresses: bridge === null ? [] : derivedIpv6.withDerivedAddress(bridge),
+      bridgeAddresses: derivedIpv6.withDerivedAddress(bridge),
     };
   });
 }
@@ -221,11 +222,7 @@ function parsePodWith(
       interfaces: [],
       hostNetwork: spec?.hostNetwork ?? false,
       isFinished: status?.phase === 'Succeeded' || status?.phase === 'Failed',
-      isReady:
-        !meta.deletionTimestamp &&
-        (status?.conditions ?? []).some(
-          ({ type, status }) => type === 'Ready' && status === 'True',
-        ),
+      isReady: !meta.deletionTimestamp && isConditionTrue(status?.conditions, 'Ready'),
       nodeName: spec?.nodeName ?? '',
       ports,
     };
