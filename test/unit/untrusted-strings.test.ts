@@ -335,11 +335,12 @@ const EXEMPT = {
     'mesh/gossip/digest-sync.ts',
   ],
   'the text is only matched against a pattern': ['features/publications/publication-channel.ts'],
+  'its callers are checked instead': ['lib/core/schemas.ts'],
   'record IDs are only lookup keys': ['features/access/commands/change-confirmer.ts'],
   'the password is never printed': [
     'lib/api/join/io/join-files.ts',
     'lib/core/crypto/network-password.ts',
-    'mesh/members/network-membership.ts',
+    'mesh/members/local-membership.ts',
     'features/membership/membership-store.ts',
   ],
   'the text comes from root on this host': [
@@ -403,7 +404,7 @@ test('every source file that decodes text is tested here or exempt', () => {
     )
     .filter((file) => file.endsWith('.ts') && !listed.includes(file))
     .filter((file) =>
-      /decodeUtf8\(|gob\.string/.test(readFileSync(join(projectRoot, file), 'utf8')),
+      /decode(Utf8|Json)\(|gob\.string/.test(readFileSync(join(projectRoot, file), 'utf8')),
     );
   assert.deepEqual(missing, []);
 });
