@@ -55,6 +55,21 @@ export function createParser(
   );
 }
 
+/** The part of yargs that its type declarations omit. */
+interface YargsInternals {
+  getInternalMethods(): { getUsageInstance(): { cacheHelpMessage: () => void } };
+}
+
+/**
+ * Stops yargs from rendering a command's help on every run, in case the handler asks for it. None
+ * of ours does, and rendering takes longer than most commands.
+ */
+function withoutHelpCache(parser: Argv<HandlerArgs>): Argv<HandlerArgs> {
+  const usage = (parser as typeof parser & YargsInternals).getInternalMethods().getUsageInstance();
+  usage.cacheHelpMessage = () => {};
+  return parser;
+}
+
 /** Runs the command that `argv` selects, and returns its exit code. */
 export async function dispatchCommand(
   commands: readonly Command[],
@@ -68,7 +83,7 @@ export async function dispatchCommand(
   const setExitCode = (code: number): void => {
     exitCode = code;
   };
-  await createParser(commands, argv)
+  await withoutHelpCache(createParser(commands, argv))
     .options(GLOBAL_OPTIONS)
     .strict()
     .recommendCommands()

@@ -88,10 +88,6 @@ const bundleYargs: Plugin = {
     // Unicode tables when it loads, which takes longer than most commands.
     const contents = 'export default (text) => text.length;';
     bundler.onLoad({ filter: /\/string-width\/index\.js$/ }, () => ({ contents }));
-    // yargs renders the help on every run, in case the handler asks for it. None of ours does.
-    bundler.onLoad({ filter: /\/yargs\/build\/lib\/command\.js$/ }, ({ path }) => ({
-      contents: readFileSync(path, 'utf8').replace('.cacheHelpMessage()', ''),
-    }));
     // yargs looks for files relative to its own directory, or else in the working directory.
     bundler.onLoad({ filter: /\/yargs\/lib\/platform-shims\/esm\.mjs$/ }, ({ path }) => {
       const url = "new URL('../../node_modules/yargs/lib/platform-shims/esm.mjs', import.meta.url)";
