@@ -28,11 +28,11 @@ const withNetwork = (key: string, settings: object): string =>
 
 /** Calls the command with a router that reports a running plugin. */
 const PROGRAM = `
-const { COMMANDS } = await import(process.argv[1] + '/command-list.ts');
+const { compose } = await import(process.argv[1] + '/compose/command.ts');
 const { dispatchCommand } = await import(process.argv[1] + '/command-line-parser.ts');
 const print = (text) => console.log(text);
 const context = { router: { report: () => ({ plugin: {}, nickname: 'home' }) }, stdout: print, printNote: print };
-await dispatchCommand(COMMANDS, ['compose'], () => context).catch(({ message }) => print(message));`;
+await dispatchCommand([compose], ['compose'], () => context).catch(({ message }) => print(message));`;
 
 /**
  * Runs the command in a new project, after `setUp` has run there. Asserts that nothing changed in
