@@ -72,9 +72,9 @@ function buildSharedTools(files: readonly string[]): void {
 }
 
 /**
- * Runs two jobs per CPU: one that computes and one that has hosts. The latter spend half their time
- * waiting, so more of them run once the others have finished. Large jobs have stages of their
- * own, in which one more than the number of CPUs run at a time.
+ * Runs two jobs with hosts per CPU. They spend half their time waiting, so for every two CPUs, one
+ * job that computes fills the gaps. Each kind gets the other's places once that has run out. Large
+ * jobs have stages of their own, in which one more than the number of CPUs run at a time.
  */
 async function runConcurrently(
   jobs: readonly TestJob[],
@@ -86,14 +86,14 @@ async function runConcurrently(
     const next = () => queues.find((queue) => queue.length > 0)?.shift();
     for (let job = next(); job !== undefined; job = next()) await run(job);
   };
-  const perCpu = (...queues: TestJob[][]) =>
-    Array.from({ length: availableParallelism() }, () => work(...queues));
-  const cpuWorkers = perCpu(computing);
+  const cpus = Array.from({ length: availableParallelism() }, (_, cpu) => cpu);
   await Promise.all([
     work(large),
-    ...perCpu(hosts, computing),
-    ...cpuWorkers.map((done) => done.then(() => work(hosts, large))),
-    Promise.race(cpuWorkers).then(() => work(hosts)),
+    ...cpus.map(() => work(hosts, computing)),
+    ...cpus.map((cpu) =>
+      cpu % 2 === 0 ? work(computing, hosts, large) : work(hosts, computing, large),
+    ),
+    work(hosts),
   ]);
   await work(queueOf('alone'));
 }

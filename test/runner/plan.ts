@@ -38,6 +38,15 @@ const SLOWEST_TEST_FILES: readonly string[] = [
   'e2e/router/package',
   'e2e/host/npm-start',
   'e2e/host/old-workloads',
+  'e2e/mesh/membership-attacks',
+  'e2e/kubernetes/node',
+  'e2e/host/crowded',
+  'e2e/rules/lifetime',
+  'e2e/npc/isolation',
+  'e2e/rules/publication-bypasses',
+  'e2e/rules/no-masquerade',
+  'e2e/rules/outsiders',
+  'unit/properties/command-order',
 ];
 
 /** The maximum number of files in one process. More would leave a CPU idle at the end of a run. */
