@@ -56,8 +56,9 @@ export function applyMemorySettings(): void {
  */
 export function releaseStartupMemory(): void {
   setTimeout(() => {
+    const collect: NodeJS.GCFunction | undefined = runInNewContext('globalThis.gc');
     if (getHeapStatistics().used_heap_size < MAX_COLLECTED_BYTES)
-      (runInNewContext('gc') as NodeJS.GCFunction)({ type: 'major', flavor: 'last-resort' });
+      collect?.({ type: 'major', flavor: 'last-resort' });
     releaseFreeMallocPages();
   }, SETTLE_MS).unref();
 }

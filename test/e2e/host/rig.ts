@@ -18,7 +18,7 @@ import { WorkloadInterfaceManager } from '../../../workloads/registry/workload-i
 import { fake } from '../../support/context.ts';
 import { newHealth, testEnv } from '../../support/env.ts';
 import { type HostOverrides, hostNetworkContext } from '../../support/fakes/host-store.ts';
-import { buildSysctlCommand, INHERITED_SYSCTLS } from '../../support/lab/stock-sysctls.ts';
+import { INHERITED_SYSCTLS, setSysctls } from '../../support/lab/stock-sysctls.ts';
 import { generousTimeoutMs } from '../../support/wait.ts';
 
 const execute = promisify(execFile);
@@ -90,7 +90,7 @@ export class HostFixture {
     await run('ip', 'netns', 'add', name);
     this.#netns.push(name);
     await run('ip', '-n', name, 'link', 'set', 'lo', 'up');
-    await run(...buildSysctlCommand(name, INHERITED_SYSCTLS));
+    setSysctls(name, INHERITED_SYSCTLS);
     return name;
   }
 

@@ -14,11 +14,12 @@ import { listCandidateApiAddresses } from '../../../lib/api/router-address.ts';
 import { formatEndpoint, parseIp } from '../../../lib/core/ip.ts';
 import { WEAVE, WEAVER } from '../bundles.ts';
 import type { ConnectionStatusReport, ServedReport } from '../served-report.ts';
-import { type RunResult, runSync } from '../shell.ts';
+import type { RunResult } from '../shell.ts';
 import { FINE_INTERVAL_MS, generousTimeoutMs, waitFor } from '../wait.ts';
 import { asService } from './as-service.ts';
 import type { BackgroundProcess, Lab } from './lab.ts';
-import { buildSysctlCommand, getHostSysctls } from './stock-sysctls.ts';
+import { IS_MEMORY_TUNED, MEMORY_TUNING_ENV } from './memory-tuning.ts';
+import { getHostSysctls, setSysctls } from './stock-sysctls.ts';
 import { nftMatch } from './underlay.ts';
 
 /** How long to wait for a router to start responding. */
@@ -152,7 +153,7 @@ export class Host {
     this.socketPath = join(this.folder, 'weave.sock');
     this.kind = kind;
     mkdirSync(this.folder, { mode: 0o700 });
-    runSync(buildSysctlCommand(netns, getHostSysctls(index)));
+    setSysctls(netns, getHostSysctls(index));
   }
 
   /** Formats the host's underlay address and the given port as an endpoint. */
@@ -170,6 +171,7 @@ export class Host {
       env: {
         CHECKPOINT_DISABLE: '1',
         WEAVE_LANES: process.env['WEAVE_LANES'] ?? '0',
+        ...MEMORY_TUNING_ENV,
         ...this.kind.env(this, options),
         ...options.env,
       },
@@ -343,6 +345,7 @@ export class Host {
 
   /** Returns the router's resident set size in bytes. */
   residentBytes(): number {
+    if (!IS_MEMORY_TUNED) throw new Error('add this file to NEEDS_TUNING in memory-tuning.ts');
     const status = readFileSync(`/proc/${this.router?.pid}/status`, 'utf8');
     return Number(/VmRSS:\s+(\d+) kB/.exec(status)?.[1]) * 1024;
   }

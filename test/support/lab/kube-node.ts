@@ -6,6 +6,7 @@ import { WEAVE } from '../bundles.ts';
 import { projectRoot } from '../vectors.ts';
 import type { Host } from './host.ts';
 import type { BackgroundProcess } from './lab.ts';
+import { MEMORY_TUNING_ENV } from './memory-tuning.ts';
 
 const START_NODE = join(projectRoot, 'deploy/kubernetes/home/start-node.sh');
 /** Directory in which the build links `weaver` and `weave`. */
@@ -69,6 +70,7 @@ export class KubeNode {
       cwd: host.folder,
       isRouter: true,
       env: {
+        ...MEMORY_TUNING_ENV,
         PATH: `${PROGRAMS}:${process.env['PATH']}`,
         HOSTNAME: this.name,
         HOST_ROOT: root,

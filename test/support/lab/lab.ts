@@ -15,9 +15,11 @@ import {
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import type { TestContext } from 'node:test';
+import { withRouteNetlink } from '../../../lib/sys/netlink/rtnetlink.ts';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import { type RunOptions, type RunResult, run, runSync } from '../shell.ts';
 import { CRASH_SIGNALS, reportCrash, reportLoggedCrashes } from './crashes.ts';
-import { buildSysctlCommand, INHERITED_SYSCTLS } from './stock-sysctls.ts';
+import { INHERITED_SYSCTLS, setSysctls } from './stock-sysctls.ts';
 
 const NETNS_FOLDER = '/run/netns';
 const LEFTOVER = /^wt(\d+)-/;
@@ -120,10 +122,13 @@ export class Lab {
     const name = `${this.prefix}-${label}`;
     this.#netns.push(name);
     runSync(['ip', 'netns', 'add', name]);
-    this.ip(name, ['link set lo up']);
+    // The rest is done in this process, because forking it is most of a namespace's cost.
+    withNetns(join(NETNS_FOLDER, name), () =>
+      withRouteNetlink((netlink) => netlink.setUp(netlink.link('lo').index)),
+    );
     // Disable DAD, which delays new IPv6 addresses by a second, and ignore router advertisements.
     const ipv6 = { 'net/ipv6/conf/default/accept_dad': '0', 'net/ipv6/conf/all/accept_ra': '0' };
-    runSync(buildSysctlCommand(name, { ...INHERITED_SYSCTLS, ...ipv6 }));
+    setSysctls(name, { ...INHERITED_SYSCTLS, ...ipv6 });
     return name;
   }
 

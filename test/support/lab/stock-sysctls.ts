@@ -3,6 +3,8 @@
  * that its result does not depend on the machine that runs it.
  * Source: systemd's 50-default.conf; `devconf_inherit_init_net` in the kernel's sysctl/net.rst.
  */
+import { existsSync, writeFileSync } from 'node:fs';
+import { withNetns } from '../../../lib/sys/netns.ts';
 
 type Sysctls = Readonly<Record<string, string>>;
 
@@ -32,8 +34,10 @@ const DEBIAN_13: Sysctls = {
 /** Returns the sysctls of host number `index`. Every test with two hosts has both kinds. */
 export const getHostSysctls = (index: number): Sysctls => (index % 2 === 1 ? DEBIAN_12 : DEBIAN_13);
 
-/** Returns the command that sets the sysctls in a namespace, except those that the kernel lacks. */
-export const buildSysctlCommand = (netns: string, sysctls: Sysctls): [string, ...string[]] => [
-  ...(['ip', 'netns', 'exec', netns, 'sysctl', '-qew'] as const),
-  ...Object.entries(sysctls).map(([key, value]) => `${key}=${value}`),
-];
+/** Sets the sysctls in a named namespace, except those that the kernel lacks. */
+export function setSysctls(netns: string, sysctls: Sysctls): void {
+  withNetns(`/run/netns/${netns}`, () => {
+    for (const [key, value] of Object.entries(sysctls))
+      if (existsSync(`/proc/sys/${key}`)) writeFileSync(`/proc/sys/${key}`, value);
+  });
+}
