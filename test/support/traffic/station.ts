@@ -89,7 +89,10 @@ export class NamespaceSockets {
   send(to: string, port: number, text: string): void {
     const socket = this.#senders[to.includes(':') ? 'udp6' : 'udp4'];
     const address = /^f[ef]/.test(to) ? `${to}%${this.#device}` : to;
-    withNetns(this.#path, () => socket.send(text, port, address, () => {}));
+    const send = (): void => socket.send(text, port, address, () => {});
+    // The socket is already in the namespace, but an interface's name is looked up in the thread's.
+    if (address.includes('%')) withNetns(this.#path, send);
+    else send();
   }
 
   sendFrame(frame: Uint8Array): void {
