@@ -26,6 +26,7 @@ import { LegacyHeartbeatMonitor } from './legacy/heartbeat-monitor.ts';
 import { PathMtuDiscovery } from './path-mtu-discovery.ts';
 import {
   LinkControlMessageType,
+  PEER_LIVENESS_CHECK_INTERVAL_MS,
   type ReachabilityAction,
   type ReachabilityMonitor,
   type ReachabilityOptions,
@@ -340,6 +341,7 @@ export class LinkLifecycle {
   checkForSilence(nowMs: number): void {
     this.#tcpFallback?.checkForSilence(nowMs);
     if (this.#state !== 'established') return;
+    this.#pmtu.skipRoundsUntil(nowMs - PEER_LIVENESS_CHECK_INTERVAL_MS);
     this.#reachability.checkForSilence(nowMs);
     this.#collectActions(nowMs);
   }

@@ -120,6 +120,12 @@ export class PathMtuDiscovery {
     this.#hasLargeTraffic = true;
   }
 
+  /** Skips the rounds that an idle link has missed, so that it verifies along with the others. */
+  skipRoundsUntil(atMs: number): void {
+    if (this.#state !== 'verified' || this.#deadlineMs === null || this.#deadlineMs > atMs) return;
+    this.#deadlineMs = nextRoundMs(atMs);
+  }
+
   /** Verifies the MTU again because the path to the neighbour may have changed. */
   handlePathChange(nowMs: number): void {
     if (this.#isMtuKnown) this.#beginVerify(nowMs);
@@ -201,8 +207,12 @@ export class PathMtuDiscovery {
     }
   }
 
+  /** The result can become earlier with `noteLargeTraffic`, so read it again after traffic. */
   nextTimeoutMs(): number {
-    return this.#deadlineMs ?? Infinity;
+    if (this.#deadlineMs === null) return Infinity;
+    // An idle link has nothing to verify, so it need not wake the thread before its next probe.
+    const isIdle = this.#state === 'verified' && this.#isMtuKnown && !this.#hasLargeTraffic;
+    return isIdle ? Math.max(this.#deadlineMs, nextRoundMs(this.#raiseAtMs - 1)) : this.#deadlineMs;
   }
 
   handleTimeout(nowMs: number): void {

@@ -286,3 +286,17 @@ test('the PMTU state machine stays within bounds and terminates for any input se
     }),
   );
 });
+
+test('an idle link sets no timer before its next probe, and verifies in the round after large traffic', () => {
+  const path = new Path(86, 1500, 1414);
+  path.pmtu.start(0);
+  path.run(60_000);
+  assert.equal(path.pmtu.nextTimeoutMs(), 300_000);
+  path.sentProbes = [];
+  path.pmtu.noteLargeTraffic();
+  path.pmtu.skipRoundsUntil(60_000);
+  path.run(999);
+  assert.deepEqual(path.sentProbes, []);
+  path.run(1);
+  assert.deepEqual(path.sentProbes, [1414]);
+});
