@@ -63,6 +63,7 @@ const RESCAN_INTERVAL_MS = 100;
 export class DnsClientAllowlist {
   readonly #allowedCidrs: readonly string[];
   #servedNetworks = new BlockList();
+  #scannedAddresses: readonly LocalAddress[] | null = null;
   #networksFingerprint = '';
   #scannedAtMs = 0;
   #hasChanged = false;
@@ -90,9 +91,10 @@ export class DnsClientAllowlist {
 
   #scanInterfaces(): void {
     this.#scannedAtMs = performance.now();
-    const localCidrs = listHostInterfaceAddresses().map(
-      ({ address, prefixLength }) => `${address}/${prefixLength}`,
-    );
+    const addresses = listHostInterfaceAddresses();
+    if (addresses === this.#scannedAddresses) return;
+    this.#scannedAddresses = addresses;
+    const localCidrs = addresses.map(({ address, prefixLength }) => `${address}/${prefixLength}`);
     const key = localCidrs.join();
     if (key === this.#networksFingerprint) return;
     this.#networksFingerprint = key;

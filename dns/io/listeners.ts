@@ -14,7 +14,7 @@ import { announce, dependOn } from '../../lib/core/facts.ts';
 import { readOrNull } from '../../lib/core/io/tolerant-read.ts';
 import { describeBindError } from '../../lib/core/listen-address.ts';
 import type { Logger } from '../../lib/core/log.ts';
-import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
+import { PortListenerReader } from '../../lib/sys/netlink/port-listeners.ts';
 import { type LocalAddress, listHostInterfaceAddresses } from './client-allowlist.ts';
 import { type DnsTcpQueryHandler, listenForDnsOverTcp } from './tcp-listener.ts';
 import {
@@ -74,6 +74,8 @@ export class DnsListeners {
   /** The error code for each address that could not be bound on the active port. */
   #bindErrorByAddress = new Map<string, string>();
   #pendingRefresh: Promise<void> = Promise.resolve();
+  /** The host's addresses at the last refresh, or null if the next one may have work anyway. */
+  #settledFor: readonly LocalAddress[] | null = null;
   #isClosed = false;
 
   constructor(options: DnsListenOptions, deps: DnsListenersDeps) {
@@ -115,6 +117,7 @@ export class DnsListeners {
    * serialised.
    */
   refresh(): Promise<void> {
+    if (this.#settledFor === listHostInterfaceAddresses()) return this.#pendingRefresh;
     this.#pendingRefresh = this.#pendingRefresh.then(() => this.#refresh());
     return this.#pendingRefresh;
   }
@@ -147,9 +150,12 @@ export class DnsListeners {
       return chosen.map(({ address }) => address).slice(0, MAX_ADDRESSES);
     }
     // The sockets are needed only for a Docker bridge without a listener.
+    using sockets = new PortListenerReader();
     let isPortTaken: ((address: string) => boolean) | undefined;
     const isTaken = (address: string): boolean => {
-      isPortTaken ??= readOrNull(() => readPortListeners('udp', clientPort)) ?? (() => false);
+      // The other server may stop without an event.
+      this.#settledFor = null;
+      isPortTaken ??= readOrNull(() => sockets.read('udp', clientPort)) ?? (() => false);
       return isPortTaken(address);
     };
     const open = this.addresses;
@@ -166,6 +172,7 @@ export class DnsListeners {
 
   async #refresh(): Promise<void> {
     if (this.#isClosed) return;
+    this.#settledFor = listHostInterfaceAddresses();
     const wanted = this.#wantedAddresses();
     const { port } = this.#options;
     const previous = this.#activePort;
@@ -178,6 +185,7 @@ export class DnsListeners {
     this.#activePort = chosen.port;
     if (chosen.port !== previous) announce(this);
     this.#bindErrorByAddress = chosen.failed;
+    if (previous !== port) this.#settledFor = null;
     // Keep the previous port until the next refresh, because the redirect still points to it.
     const ports = [port, chosen.port, previous];
     for (const binding of [...this.#boundAddresses]) {
@@ -193,6 +201,7 @@ export class DnsListeners {
     for (const address of new Set(addresses.filter((wanted) => !open.has(wanted)))) {
       await this.#bind(address, port).catch((error: unknown) => {
         failed.set(address, errorCode(error));
+        this.#settledFor = null;
       });
     }
     return failed;
@@ -218,6 +227,7 @@ export class DnsListeners {
 
   async #unbind(binding: BoundAddress): Promise<void> {
     this.#boundAddresses.delete(binding);
+    this.#settledFor = null;
     announce(this);
     await Promise.all(binding.sockets.map((socket) => socket.close()));
   }

@@ -21,7 +21,7 @@ import { announce, dependOn, derive, OwnedFact, untracked } from '../../lib/core
 import type { Follower } from '../../lib/core/io/follower.ts';
 import { type Ip, isIpv6, parseIp } from '../../lib/core/ip.ts';
 import { openInetSocket } from '../../lib/sys/inet-socket.ts';
-import { readPortListeners } from '../../lib/sys/netlink/port-listeners.ts';
+import { PortListenerReader } from '../../lib/sys/netlink/port-listeners.ts';
 import type { AddressService } from '../addresses/address-service.ts';
 import type { RegistryContext } from '../registry/registry-runner.ts';
 import { type DnsFlowRouting, DnsFlowSweeper } from './dns-flow-sweeper.ts';
@@ -69,6 +69,7 @@ export class DnsRedirector {
   readonly #flows = new DnsFlowSweeper(
     (address) => !!this.#context.ipam?.client.findOwner(address),
   );
+  readonly #listeners = new PortListenerReader();
   #guard: OtherDnsServerGuard | null = null;
   /** The exclusive endpoints that the guard may still admit workers to. */
   #opened: readonly DnsEndpoint[] = [];
@@ -98,6 +99,7 @@ export class DnsRedirector {
     scope.add('DNS redirect check', () => {
       void follower.stop();
       stop();
+      this.#listeners.close();
     });
     await this.settle();
   }
@@ -171,7 +173,7 @@ export class DnsRedirector {
     const before = this.#taken;
     this.#taken = (redirected.length === 0 ? [] : TRANSPORTS).flatMap((protocol) =>
       redirected
-        .filter(readPortListeners(protocol, this.#context.dns.listen.clientPort))
+        .filter(this.#listeners.read(protocol, this.#context.dns.listen.clientPort))
         .map((address) => ({ address, protocol })),
     );
     if (isDeepStrictEqual(before, this.#taken)) return false;

@@ -9,7 +9,7 @@
 
 import { execFile } from 'node:child_process';
 import { NODATA, NOTFOUND, Resolver } from 'node:dns/promises';
-import { readlinkSync, statSync } from 'node:fs';
+import { lstatSync, readlinkSync, statSync } from 'node:fs';
 import { promisify } from 'node:util';
 import type { Env } from '../../lib/core/env.ts';
 import { errorText } from '../../lib/core/errors.ts';
@@ -50,6 +50,8 @@ export interface SystemResolver {
 export const systemdResolved: SystemResolver = {
   revision(bridge) {
     try {
+      // Most hosts lack the service, and an exception would cost more than the rest of the check.
+      if (lstatSync(INVOCATION_LINK, { throwIfNoEntry: false }) === undefined) return null;
       return [
         readlinkSync(INVOCATION_LINK),
         statSync(`/sys/class/net/${bridge}`).ino,

@@ -28,39 +28,52 @@ interface Listener {
   readonly isIpv6Only: boolean;
 }
 
-/**
- * Returns a function that tests whether a socket accepts clients at an address on this port.
- * @throws {Error} If the sockets cannot be read.
- */
-export function readPortListeners(
-  transport: 'udp' | 'tcp',
-  port: number,
-): (address: string) => boolean {
-  const listeners = listListeners(transport, port);
-  return (wanted) =>
-    listeners.some(({ address, isIpv6Only }) => {
-      if (address === '::') return isIpv6(wanted as Ip) || !isIpv6Only;
-      return address === '0.0.0.0' ? !isIpv6(wanted as Ip) : address === wanted;
-    });
-}
+/** Keeps its socket open between readings, in the network namespace of the first one. */
+export class PortListenerReader {
+  #netlink: Netlink | null = null;
 
-function listListeners(transport: 'udp' | 'tcp', port: number): Listener[] {
-  try {
-    return dumpListeners(transport, port);
-  } catch (error) {
-    // The kernel lacks sock_diag, or its module for this protocol.
-    if (!['ENOENT', 'EPROTONOSUPPORT'].includes(errorCode(error))) throw error;
-    return readListeningSockets(transport)
-      .filter(({ localPort }) => localPort === port)
-      .map((socket) => ({ address: socket.localIp(), isIpv6Only: false }));
+  /**
+   * Returns a function that tests whether a socket accepts clients at an address on this port.
+   * @throws {Error} If the sockets cannot be read.
+   */
+  read(transport: 'udp' | 'tcp', port: number): (address: string) => boolean {
+    const listeners = this.#list(transport, port);
+    return (wanted) =>
+      listeners.some(({ address, isIpv6Only }) => {
+        if (address === '::') return isIpv6(wanted as Ip) || !isIpv6Only;
+        return address === '0.0.0.0' ? !isIpv6(wanted as Ip) : address === wanted;
+      });
+  }
+
+  close(): void {
+    this.#netlink?.close();
+    this.#netlink = null;
+  }
+
+  [Symbol.dispose](): void {
+    this.close();
+  }
+
+  #list(transport: 'udp' | 'tcp', port: number): Listener[] {
+    try {
+      this.#netlink ??= new Netlink(NETLINK_SOCK_DIAG);
+      return dumpListeners(this.#netlink, transport, port);
+    } catch (error) {
+      // An unfinished dump would make the kernel refuse the next one.
+      this.close();
+      // The kernel lacks sock_diag, or its module for this protocol.
+      if (!['ENOENT', 'EPROTONOSUPPORT'].includes(errorCode(error))) throw error;
+      return readListeningSockets(transport)
+        .filter(({ localPort }) => localPort === port)
+        .map((socket) => ({ address: socket.localIp(), isIpv6Only: false }));
+    }
   }
 }
 
-function dumpListeners(transport: 'udp' | 'tcp', port: number): Listener[] {
+function dumpListeners(netlink: Netlink, transport: 'udp' | 'tcp', port: number): Listener[] {
   const { number, state } = TRANSPORTS[transport];
   const id = Buffer.alloc(ID_BYTES);
   id.writeUInt16BE(port, 0);
-  using netlink = new Netlink(NETLINK_SOCK_DIAG);
   return [AF_INET, AF_INET6].flatMap((family) => {
     const request = new NetlinkWriter(SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP)
       .u8(family, number, 0, 0)
