@@ -10,6 +10,7 @@ import { Buffer } from 'node:buffer';
 import { statSync } from 'node:fs';
 import { checkSyscall, Errno, errno, libc, sysError } from './libc.ts';
 import { NativeMemory } from './native-memory.ts';
+import { watchReadable } from './watch-readable.ts';
 
 const PATH = '/dev/kmsg';
 /** The device number of /dev/kmsg (1:11). */
@@ -59,6 +60,11 @@ export class KernelLog {
       // one.
       if (code !== Errno.EPIPE && code !== Errno.EINTR) throw sysError('read', PATH, code);
     }
+  }
+
+  /** Calls `onMessages` when there are unread messages. See `watchReadable`. */
+  watch(pauseMs: number, onMessages: () => void): () => void {
+    return watchReadable(this.#fd, pauseMs, onMessages);
   }
 
   close(): void {

@@ -6,6 +6,7 @@ import type { Env } from '../../lib/core/env.ts';
 import { errorFields } from '../../lib/core/errors.ts';
 import type { Scope } from '../../lib/core/scope.ts';
 import type { StoredState } from '../../lib/core/stored-state.ts';
+import { watchClockSteps } from '../../lib/sys/clock-steps.ts';
 import { KernelLog } from '../../lib/sys/kernel-log.ts';
 import type { LocalIdentityProvenance } from '../../mesh/peer/decide-identity-reset.ts';
 import type { PeersState } from '../state/peers-state.ts';
@@ -14,7 +15,11 @@ import type { PeersState } from '../state/peers-state.ts';
  * The hardware clock (RTC) is read on every Nth poll, where N is this constant. It is not read on
  * every poll because a read takes up to a millisecond.
  */
-const ROUNDS_PER_READING = 4;
+const ROUNDS_PER_READING = 2;
+/** The interval between polls. The hardware clock needs them, because its jumps have no event. */
+const POLL_INTERVAL_MS = 1000;
+/** The least time between two events of one source, and the interval if events are unavailable. */
+const FAST_POLL_INTERVAL_MS = 500;
 /**
  * The smallest clock jump that indicates a suspended or cloned VM. Routine NTP corrections are
  * smaller.
@@ -37,9 +42,12 @@ const NEW_KEY_MS = 60_000;
  */
 const ADOPTION_MS = 3_600_000;
 
+type KernelLogSource = Pick<KernelLog, 'readNextMessage' | 'watch' | 'close'>;
+
 interface CloneDetectionSources {
   /** Opens the kernel log. Throws if the process lacks permission. */
-  readonly openKernelLog: () => Pick<KernelLog, 'readNextMessage' | 'close'>;
+  readonly openKernelLog: () => KernelLogSource;
+  readonly watchClockSteps: typeof watchClockSteps;
   /**
    * Returns the hardware clock in Unix milliseconds, with one-second resolution. Throws if there is
    * no RTC.
@@ -49,8 +57,12 @@ interface CloneDetectionSources {
 
 const machine: CloneDetectionSources = {
   openKernelLog: () => new KernelLog(),
+  watchClockSteps,
   readHardwareClockMs: () => Number(readFileSync(HARDWARE_CLOCK, 'utf8')) * 1_000,
 };
+
+/** `fork` means a new VM generation ID. After a `pause`, the VM may only have been suspended. */
+type CloneEvent = 'fork' | 'pause';
 
 interface VmPauseDetector {
   readonly description: string;
@@ -83,15 +95,19 @@ interface VmPauseDetector {
  */
 export class VmCloneDetector {
   readonly #env: Env;
+  readonly #scope: Scope;
+  readonly #sources: CloneDetectionSources;
   #detectors: VmPauseDetector[] = [];
+  #kernelLog: KernelLogSource | null = null;
 
-  constructor({ env, scope }: BaseContext, { openKernelLog, readHardwareClockMs } = machine) {
+  constructor({ env, scope }: BaseContext, sources = machine) {
     this.#env = env;
+    this.#scope = scope;
+    this.#sources = sources;
+    const { openKernelLog, readHardwareClockMs } = sources;
     const { clock } = env;
     let round = 0;
-    this.#addDetector('VM generation ID changed', () =>
-      this.#watchKernelLog(openKernelLog(), scope),
-    );
+    this.#addDetector('VM generation ID changed', () => this.#watchKernelLog(openKernelLog()));
     this.#addDetector('hardware clock jumped forward', () => {
       // If the hardware clock jumps but then matches the system clock, ignore the jump. The kernel
       // or hwclock(8) has set the hardware clock, and the VM was not paused.
@@ -104,11 +120,34 @@ export class VmCloneDetector {
     );
   }
 
-  /**
-   * Polls all detectors. Call it twice a second. Returns `fork` if the VM generation ID has changed,
-   * `pause` if the VM may merely have been suspended, and otherwise null.
-   */
-  poll(): 'fork' | 'pause' | null {
+  /** Polls periodically, and immediately after a kernel message or a step of the system clock. */
+  start(onDetected: (event: CloneEvent) => void): void {
+    const check = (): void => {
+      const event = this.poll();
+      if (event !== null) onDetected(event);
+    };
+    const name = 'VM clone detection';
+    const checkOnEvent = (): void => {
+      try {
+        check();
+      } catch (error) {
+        this.#env.log.warn('failed to handle a cloned or suspended VM', errorFields(error));
+      }
+    };
+    let intervalMs = POLL_INTERVAL_MS;
+    try {
+      const log = this.#kernelLog;
+      if (log !== null) this.#scope.add(name, log.watch(FAST_POLL_INTERVAL_MS, checkOnEvent));
+      this.#scope.add(name, this.#sources.watchClockSteps(FAST_POLL_INTERVAL_MS, checkOnEvent));
+    } catch (error) {
+      this.#logUnavailable('events', error);
+      intervalMs = FAST_POLL_INTERVAL_MS;
+    }
+    this.#env.scheduler.every(intervalMs, name, check);
+  }
+
+  /** Polls all detectors. Returns null if none has found anything new. */
+  poll(): CloneEvent | null {
     const pauses = this.#detectors.map((sign) => ({ sign, pauseMs: this.#readPauseMs(sign) }));
     const first = pauses.find(
       ({ sign, pauseMs }) => pauseMs > 0 && !isAlreadyReported(sign, pauseMs),
@@ -147,8 +186,9 @@ export class VmCloneDetector {
     this.#env.log.debug('a VM clone detection method is unavailable', fields);
   }
 
-  #watchKernelLog(log: Pick<KernelLog, 'readNextMessage' | 'close'>, scope: Scope): () => number {
-    scope.add('VM clone detector', () => log.close());
+  #watchKernelLog(log: KernelLogSource): () => number {
+    this.#kernelLog = log;
+    this.#scope.add('VM clone detector', () => log.close());
     return () => {
       let sawFork = false;
       for (let count = 0; count < MAX_LOG_MESSAGES; count++) {

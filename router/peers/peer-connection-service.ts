@@ -283,10 +283,7 @@ export class PeerConnectionService {
         binding.poll(links.some(({ established }) => established));
       });
     }
-    const detector = new VmCloneDetector(this.#context);
-    env.scheduler.every(500, 'VM clone detection', () => {
-      const event = detector.poll();
-      if (event === null) return;
+    new VmCloneDetector(this.#context).start((event) => {
       if (event === 'fork') binding?.handleVmFork();
       this.runner.handleCloned();
       binding?.poll(false);

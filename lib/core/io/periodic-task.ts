@@ -59,10 +59,17 @@ export class PeriodicTask {
     const [tick, atMs] = [last.tick + ticks, performance.now()];
     PeriodicTask.onWake(atMs - last.atMs - ticks * TICK_MS);
     last = { tick, atMs };
-    const due = [...dueTicks].flatMap(([task, dueTick]) => (dueTick <= tick ? task : []));
-    for (const task of due) dueTicks.set(task, tick + task.#intervalTicks);
+    const due: PeriodicTask[] = [];
+    let nextTick = Infinity;
+    dueTicks.forEach((dueTick, task) => {
+      if (dueTick <= tick) {
+        due.push(task);
+        dueTick = tick + task.#intervalTicks;
+        dueTicks.set(task, dueTick);
+      }
+      nextTick = Math.min(nextTick, dueTick);
+    });
     // The next sleep begins first, because a task may start or stop other tasks.
-    const nextTick = Math.min(...dueTicks.values());
     if (nextTick !== tick + ticks) PeriodicTask.#sleep(tick, nextTick);
     for (const task of due) {
       try {

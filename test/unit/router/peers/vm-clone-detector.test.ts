@@ -4,22 +4,45 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import type { Scheduler } from '../../../../lib/core/io/scheduler.ts';
 import { VmCloneDetector } from '../../../../router/peers/clone-detection.ts';
-import { testContext } from '../../../support/context.ts';
+import { fake, testContext } from '../../../support/context.ts';
 
 const NOTICE = 'random: crng reseeded due to virtual machine fork';
 const HOUR = 3_600_000;
-/** Number of polls per step, enough for the hardware clock to be read once. */
+/** Number of polls per step, enough for the hardware clock to be read. */
 const ROUNDS = 4;
 
-function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
+function watched(has: {
+  readonly log: boolean;
+  readonly hardware: boolean;
+  readonly events?: boolean;
+}) {
   const machine = { nowMs: 1_000, wallMs: 1.7e12, hardwareMs: 1.7e12, texts: [] as string[] };
   let copies = 0;
   const clock = { nowMs: () => machine.nowMs, wallMs: () => machine.wallMs };
-  const watch = new VmCloneDetector(testContext({ env: { clock } }), {
+  const intervalsMs: number[] = [];
+  const scheduler = fake<Scheduler>({
+    every: (intervalMs) => {
+      intervalsMs.push(intervalMs);
+      return () => {};
+    },
+  });
+  const listeners = new Map<'log' | 'clock', () => void>();
+  const watchSource = (source: 'log' | 'clock') => (_pauseMs: number, listener: () => void) => {
+    if (has.events === false) throw new Error('EMFILE');
+    listeners.set(source, listener);
+    return () => {};
+  };
+  const watch = new VmCloneDetector(testContext({ env: { clock, scheduler } }), {
+    watchClockSteps: watchSource('clock'),
     openKernelLog: () => {
       if (!has.log) throw new Error('EPERM');
-      return { readNextMessage: () => machine.texts.shift() ?? null, close: () => {} };
+      return {
+        readNextMessage: () => machine.texts.shift() ?? null,
+        watch: watchSource('log'),
+        close: () => {},
+      };
     },
     readHardwareClockMs: () => {
       if (!has.hardware) throw new Error('ENOENT');
@@ -40,8 +63,27 @@ function watched(has: { readonly log: boolean; readonly hardware: boolean }) {
     }
     return copies - before;
   };
-  return { machine, poll };
+  return { machine, poll, watch, listeners, intervalsMs };
 }
+
+test('a kernel message and a clock step are detected without waiting for the periodic poll', () => {
+  const { machine, watch, listeners, intervalsMs } = watched({ log: true, hardware: false });
+  const events: string[] = [];
+  watch.start((event) => events.push(event));
+  machine.wallMs += HOUR;
+  listeners.get('clock')?.();
+  assert.deepEqual(events, ['pause']);
+  machine.texts.push(NOTICE);
+  listeners.get('log')?.();
+  assert.deepEqual(events, ['pause', 'fork']);
+  assert.deepEqual(intervalsMs, [1000]);
+});
+
+test('the detectors are polled twice a second if events are unavailable', () => {
+  const { watch, intervalsMs } = watched({ log: true, hardware: true, events: false });
+  watch.start(() => {});
+  assert.deepEqual(intervalsMs, [500]);
+});
 
 test('a VM cloning event is reported only once, even if both the kernel log and a clock jump indicate it', () => {
   const { machine, poll } = watched({ log: true, hardware: true });
