@@ -261,10 +261,12 @@ export class PortSecurity {
    * removed or changed are skipped.
    */
   openPorts(ports: readonly PodBridgePort[]): void {
-    const closed = ports.filter((port) => port.isClosed && this.#ports.get(port.name) === port);
-    for (const port of closed) this.#ports.set(port.name, { ...port, isClosed: false });
-    for (const { name } of closed) this.#openWaiters.get(name)?.();
-    if (closed.length > 0) this.#publish();
+    for (const port of ports) {
+      if (!port.isClosed || this.#ports.get(port.name) !== port) continue;
+      this.#ports.set(port.name, { ...port, isClosed: false });
+      this.#openWaiters.get(port.name)?.();
+    }
+    this.#publish();
   }
 
   /**

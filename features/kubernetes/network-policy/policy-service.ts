@@ -444,14 +444,11 @@ export class PolicyService {
 
   /** Polling is necessary, because the module can be loaded at any time without notification. */
   async #checkIpvs(): Promise<void> {
-    const {
-      env,
-      hostDeps: { nft, netns, sysctl },
-    } = this.#context;
+    const { env, hostDeps } = this.#context;
     const match = this.#localTrafficMatch;
-    if (sysctl.read(netns.host, IPVS_SYSCTL) === null) match.value = null;
+    if (hostDeps.sysctl.read(hostDeps.netns.host, IPVS_SYSCTL) === null) match.value = null;
     else if (match.value === null) {
-      match.value = await writeTablesOnce({ nft, netns }, NFT_FIB_SUPPORT_TEST_SCRIPT).then(
+      match.value = await writeTablesOnce(hostDeps, NFT_FIB_SUPPORT_TEST_SCRIPT).then(
         () => 'addresses',
         () => 'sockets',
       );
