@@ -20,11 +20,11 @@ interface MetricSources {
 
 export function registerPublicationMetrics<Report>(
   metrics: ReportMetrics<Report>,
-  { context, service, list, findVerdict }: MetricSources,
+  sources: MetricSources,
 ): void {
   /** Returns a sample for each of the ports and kinds, summed over both families. */
   const read = (all: readonly Ports[], kinds: [CounterKind, labels: object][]): MetricSample[] => {
-    const counter = service.readCounters();
+    const counter = sources.service.readCounters();
     return [...new Map(all.map((ports) => [formatPorts(ports), ports]))].flatMap(([port, ports]) =>
       kinds.map(
         ([kind, labels]): MetricSample => [
@@ -34,7 +34,7 @@ export function registerPublicationMetrics<Report>(
       ),
     );
   };
-  const listServed = () => service.listServed(4).map(({ server }) => server.ports);
+  const listServed = () => sources.service.listServed(4).map(({ server }) => server.ports);
   metrics.addCounter({
     name: 'weave_published_connections_total',
     help: 'Connections and UDP flows that this server has forwarded, by published port.',
@@ -56,7 +56,7 @@ export function registerPublicationMetrics<Report>(
     help: 'Packets from clients that this target has refused, because its port has too many UDP flows or a proxy.',
     labelNames: ['port', 'reason'],
     read: () =>
-      read(service.hostPorts.value, [
+      read(sources.service.hostPorts.value, [
         ['overflow', { reason: 'too-many-flows' }],
         ['proxy', { reason: 'proxy' }],
       ]),
@@ -64,16 +64,16 @@ export function registerPublicationMetrics<Report>(
   metrics.addCounter({
     name: 'weave_published_conntrack_drops_total',
     help: "Packets that this server's conntrack has dropped, and entries that it has evicted from a full table.",
-    read: () => (listServed().length === 0 ? [] : [[{}, countConntrackDrops(context)]]),
+    read: () => (listServed().length === 0 ? [] : [[{}, countConntrackDrops(sources.context)]]),
   });
   metrics.addGauge({
     name: 'weave_published_up',
     help: 'Whether the last test of a published port has passed. It is absent if the test could not tell.',
     labelNames: ['publication', 'family'],
     read: () =>
-      list.list().flatMap((each) => {
-        const verdict = findVerdict(each);
-        const publication = formatEnds(each, context).from;
+      sources.list.list().flatMap((each) => {
+        const verdict = sources.findVerdict(each);
+        const publication = formatEnds(each, sources.context).from;
         return FAMILIES.filter((it) => isWorking(verdict[it]) || isFailure(verdict[it])).map(
           (it): MetricSample => [
             { publication, family: `ipv${it}` },

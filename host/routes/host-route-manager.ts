@@ -3,7 +3,7 @@
 import { LRUCache } from 'lru-cache';
 import { cidrListIncludesCidr, parseInterfaceCidr } from '../../lib/core/cidr-validation.ts';
 import { errorText } from '../../lib/core/errors.ts';
-import { announce, dependOn, derive, OwnedFact } from '../../lib/core/facts.ts';
+import { announce, dependOn, derive, type Fact, OwnedFact } from '../../lib/core/facts.ts';
 import { Follower, type Pace } from '../../lib/core/io/follower.ts';
 import {
   type Cidr,
@@ -19,8 +19,7 @@ import { DEFAULT_MESH_PORT } from '../../lib/core/mesh-ports.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import { sh } from '../../lib/core/shell.ts';
-import type { HostFacts } from '../facts.ts';
-import { listServedNetworks } from '../firewall/ruleset-input.ts';
+import { listServedNetworks, type RoutedLanSubnets } from '../firewall/ruleset-input.ts';
 import type { HostNetworkContext } from '../linux/host-deps.ts';
 import { listUplinks, type RouteState } from '../linux/link-state.ts';
 import { withNetlink } from '../linux/netns-manager.ts';
@@ -51,7 +50,10 @@ const MAX_PEER_ENDPOINTS = 256;
 /** The kernel rejects a routing rule for this port. */
 const UNMATCHABLE_PORT = 65_535;
 
-type RouteFacts = Pick<HostFacts, 'neighbours' | 'lans'>;
+interface RouteFacts {
+  readonly neighbours: Fact<readonly Ip[]>;
+  readonly lans: Fact<RoutedLanSubnets>;
+}
 
 export class HostRouteManager {
   readonly #bridge: string;
