@@ -11,7 +11,7 @@ import { sh } from '../../lib/core/shell.ts';
 import { NFT_FAMILIES } from '../../lib/sys/netlink/nftables-attributes.ts';
 
 const FAMILY_NAMES: ReadonlyMap<number, string> = new Map(
-  Object.entries({ ...NFT_FAMILIES, netdev: 5 }).map(([name, number]) => [number, name]),
+  Object.entries(NFT_FAMILIES).map(([name, number]) => [number, name]),
 );
 
 /** Returns a problem for each unknown table that has a base chain, and therefore sees packets. */

@@ -24,7 +24,7 @@ export const NFT_MESSAGES = {
   trace: messageType(17),
 } as const;
 /** Address family numbers. Source: linux/netfilter.h. */
-export const NFT_FAMILIES = { inet: 1, ip: 2, arp: 3, bridge: 7, ip6: 10 } as const;
+export const NFT_FAMILIES = { inet: 1, ip: 2, arp: 3, netdev: 5, bridge: 7, ip6: 10 } as const;
 /** Size of `struct nfgenmsg`, which precedes the attributes. */
 export const NFGENMSG_BYTES = 4;
 /** The table name attribute, which has the same number in all message types. */
