@@ -117,12 +117,18 @@ export function connectRules(
     return enforcement.fault ?? versionFault;
   });
   const gate = new AdminGate({ ...context, authority, enforcement, faults });
+  let guardsKnowWorkers = false;
   // The data plane stays safe with the tables before and after each write.
   const guards = enforcement.plan.guard(() => {
     if (scope.isStopping) return;
     const versions = enforcement.versionsInKernel;
     grants?.guard(versions.map(({ guardedAddresses }) => guardedAddresses));
     gate.guard(versions.map(({ protectedTargets }) => protectedTargets));
+    guardsKnowWorkers = gate.hasWorkers;
+  });
+  // The first worker's link could come up before the guards' next turn.
+  authority.members.subscribe(() => {
+    if (!guardsKnowWorkers && gate.hasWorkers) guards.catchUp();
   });
   context.names?.server.redirector.setGuard(
     createOtherDnsGuard(context, enforcement.dnsAdmission, gate, guards),

@@ -10,7 +10,7 @@ import { mapFlowFile, openFlowFile } from '../../../fastdp/gate/io/flow-file.ts'
 import type { ConnectionAttempt } from '../../../host/filter/filter-rule.ts';
 import { FLOW_FILE_SUFFIX } from '../../../lib/api/host-resource-names.ts';
 import type { PolicyExplanationReply } from '../../../lib/api/network-policy-endpoints.ts';
-import { derive, OwnedFact } from '../../../lib/core/facts.ts';
+import { derive, type Fact, OwnedFact } from '../../../lib/core/facts.ts';
 import { EVERY_SUBJECT } from '../../../lib/core/grant.ts';
 import { type Ip, parseCidr } from '../../../lib/core/ip.ts';
 import type { PeerName } from '../../../lib/core/peer-name.ts';
@@ -18,13 +18,17 @@ import type { Problem } from '../../../lib/core/problem.ts';
 import { TRAFFIC_LIMITED } from '../../../lib/health/problems.ts';
 import type { PolicyAuthority } from '../../../mesh/members/enforced-policies.ts';
 import type { AccessContext } from '../context.ts';
-import type { Enforcement } from '../enforcement.ts';
-import type { RuleFaultExchange } from '../rules/rule-faults.ts';
+import type { RuleFault, RuleFaultExchange } from '../rules/rule-faults.ts';
+import { deriveNeedsGuard } from './after-last-worker.ts';
 import { listOpenings, PROTOCOL_NUMBERS } from './openings.ts';
 
 interface AdminGateContext extends AccessContext {
   readonly authority: PolicyAuthority;
-  readonly enforcement: Pick<Enforcement, 'rules' | 'exemption' | 'isUpToDate'>;
+  readonly enforcement: {
+    readonly rules: { readonly isFlat: boolean };
+    readonly exemption: RuleFault | null;
+    readonly isUpToDate: boolean;
+  };
   readonly faults: Pick<RuleFaultExchange, 'isKubernetesNode'>;
 }
 
@@ -34,13 +38,17 @@ export class AdminGate {
   #flows: { readonly file: number; readonly memory: GateMemory } | null = null;
   /** The addresses and networks that the gate leaves to nftables. */
   readonly #protectedTargets = new OwnedFact<string[]>([]);
-  readonly #isClosed = derive(() => this.listClosedHosts().includes(this.#context.localPeer));
+  readonly #isNeeded: Fact<boolean>;
+  readonly #isClosed = derive(() =>
+    this.listClosedHosts(this.#isNeeded.value).includes(this.#context.localPeer),
+  );
   readonly #table = derive(() => (this.#isClosed.value ? this.#buildTable() : null));
   #tableInForce: GateTable | null = null;
 
   constructor(context: AdminGateContext) {
     const { names, facts, env } = context;
     this.#context = context;
+    this.#isNeeded = deriveNeedsGuard(env.clock, () => this.hasWorkers);
     names?.server.restrictForwarding(
       (client) =>
         this.#tableInForce !== null &&
@@ -57,9 +65,9 @@ export class AdminGate {
   }
 
   /** Lists the hosts that are closed to workers. Kubernetes nodes have network policies instead. */
-  listClosedHosts(): PeerName[] {
+  listClosedHosts(hasWorkers = this.hasWorkers): PeerName[] {
     const { authority, enforcement, faults, localPeer } = this.#context;
-    if (enforcement.rules.isFlat || !this.hasWorkers) return [];
+    if (enforcement.rules.isFlat || !hasWorkers) return [];
     const isNode = (host: PeerName): boolean =>
       host === localPeer
         ? enforcement.exemption?.code === 'kubernetes'

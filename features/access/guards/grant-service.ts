@@ -4,7 +4,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { AddressGuardTable } from '../../../fastdp/address-guard.ts';
 import { memoise } from '../../../lib/core/caches.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
-import { derive, OwnedFact } from '../../../lib/core/facts.ts';
+import { derive, type Fact, OwnedFact } from '../../../lib/core/facts.ts';
 import {
   coversSubject,
   EVERY_SUBJECT,
@@ -32,6 +32,7 @@ import { hostHolder, tokenHolder } from '../../../mesh/members/grants.ts';
 import type { PolicyChange } from '../../../mesh/members/network-membership.ts';
 import { GRANT_MISSING } from '../problems.ts';
 import type { GuardedAddress } from '../state.ts';
+import { deriveNeedsGuard } from './after-last-worker.ts';
 import { type GrantsContext, type GuardedAddresses, GuardedNames } from './guarded-names.ts';
 
 /** How long a refused frame is remembered. The data plane reports one per host and second. */
@@ -58,10 +59,10 @@ export class GrantService {
   /** The addresses that stay guarded only because nftables may still trust them. */
   readonly #lingering = new OwnedFact<readonly GuardedAddress[]>([]);
   readonly #rows = derive(() => [...this.addresses.values(), ...this.#lingering.value], Object.is);
-  /** Null while there are no workers. */
+  readonly #isNeeded: Fact<boolean>;
   readonly #table = derive(() => {
-    const { admins, byWorker } = this.#authority.members.grants;
-    if (byWorker.size === 0) return null;
+    if (!this.#isNeeded.value) return null;
+    const { admins } = this.#authority.members.grants;
     const groups = [...this.#listSubjectGroups(), this.#findLocalGroup(), ...this.#listLanGroups()];
     return { admins, groups };
   });
@@ -76,6 +77,7 @@ export class GrantService {
     const { names, sleeve, env, facts } = context;
     this.#context = context;
     this.#authority = authority;
+    this.#isNeeded = deriveNeedsGuard(env.clock, () => authority.members.grants.byWorker.size > 0);
     this.#names = names && new GuardedNames(context, authority.members, names);
     sleeve.onAddressRefused = (host, address) => {
       const atMs = env.clock.nowMs();
