@@ -28,8 +28,8 @@ const FLAT = 2;
 const REPEATS = 5;
 /** This includes one periodic check of the host, which runs every minute. */
 const IDLE_MS = 60_000;
-/** The checks that follow a change, and V8's collection of its garbage, have ended by then. */
-const SETTLE_MS = 45_000;
+/** V8 collects the garbage of a start or a change once, sometimes after more than 100 s. */
+const SETTLE_MS = 150_000;
 
 const mean = (values: readonly number[]): number =>
   values.reduce((sum, value) => sum + value, 0) / values.length;
