@@ -117,18 +117,20 @@ export function connectRules(
     return enforcement.fault ?? versionFault;
   });
   const gate = new AdminGate({ ...context, authority, enforcement, faults });
-  let guardsKnowWorkers = false;
+  const countWorkerKinds = (): number =>
+    Number(authority.members.grants.byWorker.size > 0) + Number(gate.hasWorkers);
+  let guardedKinds = 0;
   // The data plane stays safe with the tables before and after each write.
   const guards = enforcement.plan.guard(() => {
     if (scope.isStopping) return;
     const versions = enforcement.versionsInKernel;
     grants?.guard(versions.map(({ guardedAddresses }) => guardedAddresses));
     gate.guard(versions.map(({ protectedTargets }) => protectedTargets));
-    guardsKnowWorkers = gate.hasWorkers;
+    guardedKinds = countWorkerKinds();
   });
-  // The first worker's link could come up before the guards' next turn.
+  // The link of the first worker, or of the first without `*`, could precede the guards' next turn.
   authority.members.subscribe(() => {
-    if (!guardsKnowWorkers && gate.hasWorkers) guards.catchUp();
+    if (guardedKinds < 2 && countWorkerKinds() > guardedKinds) guards.catchUp();
   });
   context.names?.server.redirector.setGuard(
     createOtherDnsGuard(context, enforcement.dnsAdmission, gate, guards),

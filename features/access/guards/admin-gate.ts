@@ -46,9 +46,13 @@ export class AdminGate {
   #tableInForce: GateTable | null = null;
 
   constructor(context: AdminGateContext) {
-    const { names, facts, env } = context;
+    const { authority, names, facts, env } = context;
     this.#context = context;
-    this.#isNeeded = deriveNeedsGuard(env.clock, () => this.hasWorkers);
+    this.#isNeeded = deriveNeedsGuard(
+      env.clock,
+      authority.members,
+      (worker) => !authority.members.grants.has(worker, EVERY_SUBJECT),
+    );
     names?.server.restrictForwarding(
       (client) =>
         this.#tableInForce !== null &&

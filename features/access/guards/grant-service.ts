@@ -77,7 +77,7 @@ export class GrantService {
     const { names, sleeve, env, facts } = context;
     this.#context = context;
     this.#authority = authority;
-    this.#isNeeded = deriveNeedsGuard(env.clock, () => authority.members.grants.byWorker.size > 0);
+    this.#isNeeded = deriveNeedsGuard(env.clock, authority.members);
     this.#names = names && new GuardedNames(context, authority.members, names);
     sleeve.onAddressRefused = (host, address) => {
       const atMs = env.clock.nowMs();
