@@ -13,7 +13,7 @@ import { cidrListIncludesCidr, parseInterfaceCidr } from '../lib/core/cidr-valid
 import { RequestError, WeaveError } from '../lib/core/errors.ts';
 import { derive, OwnedFact, untracked } from '../lib/core/facts.ts';
 import { deferFirewallError } from '../lib/core/io/commit-barrier.ts';
-import { hasPassed } from '../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../lib/core/io/deadlines.ts';
 import type { Pace } from '../lib/core/io/follower.ts';
 import { type Cidr, formatCidr } from '../lib/core/ip.ts';
 import { IPV6_MIN_MTU } from '../lib/core/limits.ts';
@@ -229,7 +229,7 @@ export class HostNetwork {
         monitor.changeCount('interfaces');
         // A saved address may wait for a conflicting route to go.
         monitor.changeCount('paths');
-        hasPassed(env.clock, env.clock.nowMs() + BRIDGE_RECHECK_MS);
+        runAgainAfter(env.clock, BRIDGE_RECHECK_MS);
         return this.#scope.isStopping ? null : {};
       },
       onApplied: () => this.#queue.run(() => this.#repairBridge()),

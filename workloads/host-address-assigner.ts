@@ -11,7 +11,7 @@ import type { ExposedAddressRecord } from '../host/routes/exposed-address-manage
 import type { IpamStatus } from '../ipam/allocator-types.ts';
 import { cidrSize } from '../ipam/space/address-range.ts';
 import { errorCode, errorText } from '../lib/core/errors.ts';
-import { hasPassed } from '../lib/core/io/deadlines.ts';
+import { hasPassed, runAgainAfter } from '../lib/core/io/deadlines.ts';
 import { readSocketsOrNone, type SocketEntry, SocketState } from '../lib/core/io/socket-table.ts';
 import { readTextOrNull } from '../lib/core/io/tolerant-read.ts';
 import { type Cidr, cidrContains, formatCidr, type Ip, parseIp } from '../lib/core/ip.ts';
@@ -131,7 +131,7 @@ export class HostAddressAssigner {
   async check(): Promise<void> {
     const { store, ipam, runner, peers, attachments, env } = this.#context;
     if (this.#aborter.signal.aborted || store.state.exposures !== null) return;
-    hasPassed(env.clock, env.clock.nowMs() + RECHECK_MS);
+    runAgainAfter(env.clock, RECHECK_MS);
     const mesh = runner.status();
     this.#step = decideHostAddressAssignment(store.state.exposures, ipam.client.status(), {
       dialTargetCount: mesh.targets.length + peers.hostnameResolver.texts.length,

@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { StateFileName } from '../../lib/api/host-resource-names.ts';
 import { errorText } from '../../lib/core/errors.ts';
 import { createFactMap, derive, untracked } from '../../lib/core/facts.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../lib/core/io/deadlines.ts';
 import { DebouncedSaver } from '../../lib/core/io/debounced-saver.ts';
 import { Follower } from '../../lib/core/io/follower.ts';
 import { replaceFile } from '../../lib/core/io/replace-file.ts';
@@ -133,7 +133,7 @@ export class BootProtector {
     monitor.changeCount('ruleset');
     if (read() === '') return;
     const networks = this.#listStrandedDestinations();
-    if (networks.length > 0) hasPassed(env.clock, env.clock.nowMs() + STRANDED_CHECK_MS);
+    if (networks.length > 0) runAgainAfter(env.clock, STRANDED_CHECK_MS);
     const script =
       networks.length === 0 ? renderDeleteTablesScript([BOOT_TABLE]) : this.#render([{ networks }]);
     if (isDeepStrictEqual(this.#released, { script, fingerprint: read() })) return;

@@ -14,7 +14,7 @@
 import { NPC_NFT_TABLE } from '../../lib/api/host-resource-names.ts';
 import { errorText } from '../../lib/core/errors.ts';
 import { OwnedFact } from '../../lib/core/facts.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../lib/core/io/deadlines.ts';
 import type { NftChainInfo, NftRuleInfo } from '../../lib/core/nftables-types.ts';
 import { type Fix, fixByCommand, fixByRunning, type Problem } from '../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
@@ -91,7 +91,7 @@ export class ThirdPartyChainManager {
     const { monitor, env } = this.#context;
     monitor.changeCount('ruleset');
     void this.#iptablesLegacy.value;
-    hasPassed(env.clock, env.clock.nowMs() + this.#retryMs.value);
+    runAgainAfter(env.clock, this.#retryMs.value);
   }
 
   /**

@@ -7,7 +7,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { errorText, WeaveError } from '../../lib/core/errors.ts';
 import { derive, type Fact, OwnedFact, untracked } from '../../lib/core/facts.ts';
 import { type Committable, noteChange } from '../../lib/core/io/commit-barrier.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../lib/core/io/deadlines.ts';
 import { Follower } from '../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../lib/core/io/waiting.ts';
 import type { Problem } from '../../lib/core/problem.ts';
@@ -220,7 +220,7 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
     }
     if (plan?.routing) this.#deps.monitor.changeCount('paths');
     const { clock } = this.#deps.env;
-    if (plan?.sysctls?.length) hasPassed(clock, clock.nowMs() + SYSCTL_RECHECK_MS);
+    if (plan?.sysctls?.length) runAgainAfter(clock, SYSCTL_RECHECK_MS);
     if (plan?.isProvisional && this.#tables.hasInheritedTables.value) {
       this.#wait ??= Promise.withResolvers();
       return null;

@@ -7,7 +7,7 @@
  */
 import { setTimeout as delay } from 'node:timers/promises';
 import { announce, dependOn, OwnedFact } from '../../lib/core/facts.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../lib/core/io/deadlines.ts';
 import type { NftTableName } from '../../lib/core/nftables-types.ts';
 import type { FlushGuard, GuardedTables } from '../firewall/flush-guard.ts';
 import { NftScriptApplier } from '../firewall/nft-script-applier.ts';
@@ -110,7 +110,7 @@ export class TableWriter<Plan extends KernelPlan> implements GuardedTables {
     if (isInherited && found === null) {
       // A provisional plan must not replace them, but they may have been flushed.
       this.#touchedAtMs = sinceMs;
-      hasPassed(clock, clock.nowMs() + READ_RETRY_MS);
+      runAgainAfter(clock, READ_RETRY_MS);
     } else if (isInherited ? found === '' : found === null || found !== this.#fingerprint) {
       this.hasInheritedTables.value = false;
       [this.#inKernel, this.#fingerprint] = [null, null];

@@ -11,7 +11,7 @@ import {
   replaceManagedHostsLines,
 } from '../../lib/core/etc-hosts/host-entries.ts';
 import type { HealthTracker, WatchedOperation } from '../../lib/core/health-tracker.ts';
-import { hasPassed } from '../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../lib/core/io/deadlines.ts';
 import { editFile } from '../../lib/core/io/edit-file.ts';
 import { findHostRootForNetns, resolveHostPath } from '../../lib/core/io/netns-resolv-conf.ts';
 import { cidrContains, networkOf, parseIp } from '../../lib/core/ip.ts';
@@ -93,8 +93,8 @@ export class HostDnsConfigurator {
     const lines = hostNames === null ? [] : this.#listLines(hostNames.list());
     if (this.#hostsFile === null || lines === null) return;
     const { clock } = this.#context.env;
-    if (!this.#hostsFile.write(lines)) hasPassed(clock, clock.nowMs() + HOSTS_FILE_RETRY_MS);
-    else if (hostNames !== null) hasPassed(clock, clock.nowMs() + HOSTS_FILE_CHECK_MS);
+    if (!this.#hostsFile.write(lines)) runAgainAfter(clock, HOSTS_FILE_RETRY_MS);
+    else if (hostNames !== null) runAgainAfter(clock, HOSTS_FILE_CHECK_MS);
   }
 
   /**

@@ -16,7 +16,7 @@ import type { ReconciledPlan } from '../../../host/reconciler/reconciled-plan.ts
 import { BRIDGE_NAME_OPTION, DOCKER_GATEWAY_BRIDGE } from '../../../lib/core/docker-gateway.ts';
 import { errorText, WeaveError } from '../../../lib/core/errors.ts';
 import { announce, dependOn, derive, OwnedFact, untracked } from '../../../lib/core/facts.ts';
-import { hasPassed } from '../../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../../lib/core/io/deadlines.ts';
 import type { Follower } from '../../../lib/core/io/follower.ts';
 import { waitAtMost } from '../../../lib/core/io/waiting.ts';
 import { type Ip, isIpv6, parseCidr } from '../../../lib/core/ip.ts';
@@ -147,7 +147,7 @@ export class PortBinder {
     if (this.#incompleteSinceMs === null) return;
     // The engine sends no event when it lists an endpoint, so a deadline causes the next attempt.
     const isFast = nowMs < this.#fastRetryEndMs;
-    hasPassed(env.clock, nowMs + (isFast ? FAST_RETRY.delayMs : RETRY_DELAY_MS));
+    runAgainAfter(env.clock, isFast ? FAST_RETRY.delayMs : RETRY_DELAY_MS);
     await untracked(() => this.#refresh()).catch((error: unknown) => {
       this.#lastError = error;
     });

@@ -18,7 +18,7 @@ import { nextBackoffMs } from '../../../lib/core/backoff.ts';
 import { errorText } from '../../../lib/core/errors.ts';
 import { announce, dependOn, type Fact } from '../../../lib/core/facts.ts';
 import { outsideRequests } from '../../../lib/core/io/commit-barrier.ts';
-import { hasPassed } from '../../../lib/core/io/deadlines.ts';
+import { runAgainAfter } from '../../../lib/core/io/deadlines.ts';
 import {
   type Cidr,
   cidrContains,
@@ -56,7 +56,7 @@ export function followWorkloadRoutes(
     const wanted = networks.value;
     if (!hasWaitedForPeers() || (wanted.length === 0 && !mayHaveRoutes)) return;
     hostDeps.monitor.changeCount('interfaces');
-    hasPassed(env.clock, env.clock.nowMs() + RESCAN_INTERVAL_MS);
+    runAgainAfter(env.clock, RESCAN_INTERVAL_MS);
     dependOn(retry);
     mayHaveRoutes = true;
     const previous = failures;

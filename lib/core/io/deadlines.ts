@@ -16,7 +16,17 @@ const roundUp = (ms: number, stepMs: number): number => Math.ceil(ms / stepMs) *
 export function hasPassed(clock: Clock, atMs: number): boolean {
   const nowMs = clock.nowMs();
   if (nowMs >= atMs) return true;
-  if (atMs === Infinity) return false;
+  if (atMs !== Infinity) dependOnTime(clock, nowMs, atMs);
+  return false;
+}
+
+/** Makes the running function run again after a delay, or after a minute if that is sooner. */
+export function runAgainAfter(clock: Clock, delayMs: number): void {
+  const nowMs = clock.nowMs();
+  dependOnTime(clock, nowMs, nowMs + delayMs);
+}
+
+function dependOnTime(clock: Clock, nowMs: number, atMs: number): void {
   const wakeAtMs = Math.min(roundUp(atMs, STEP_MS), roundUp(nowMs + 1, MAX_WAIT_MS));
   const timers = timersByClock.getOrInsertComputed(clock, () => new Map());
   const wake = (): void => {
@@ -27,7 +37,6 @@ export function hasPassed(clock: Clock, atMs: number): boolean {
     outsideRequests(() => setTimeout(wake, wakeAtMs - nowMs).unref()),
   );
   dependOn(clock, wakeAtMs);
-  return false;
 }
 
 /**
