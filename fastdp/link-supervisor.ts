@@ -293,10 +293,11 @@ export class LinkSupervisor {
     const probesUntilMs = isProbing ? nowMs + intervalMs / 2 : nowMs;
     for (const link of links) {
       const { rttProber } = link;
-      const isDue = link.nextTimeoutMs() <= nowMs;
+      // Only traffic wears a key out, and a silence check follows any traffic.
+      const isWornOut = link.isActive && link.sendKeys?.isExhausted === true;
+      const isDue = isWornOut || link.nextTimeoutMs() <= nowMs;
       if (!isDue && !rttProber.isProbeDue(probesUntilMs)) continue;
-      if (link.isActive && link.sendKeys?.isExhausted === true)
-        this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
+      if (isWornOut) this.#fail(link, 'key-worn-out', KEY_EXHAUSTED_REASON);
       link.lifecycle.handleTimeout(nowMs);
       // Idle links are probed less often. A link is idle if it has carried no frames since its last
       // probe. This thread cannot see traffic on the kernel fast path, so no link counts as idle

@@ -89,10 +89,11 @@ for (const cipher of ['nacl', 'aes-256-gcm', 'aegis-256'] as const) {
 
 test('a connection fails when its key has encrypted the maximum permitted amount of data', (t) => {
   const { network, a, b, aId, bId } = pair('aes-256-gcm');
-  t.mock.getter(SendKeys.prototype, 'isExhausted', () => network.nowMs > 30_000);
-  network.run(20_000);
+  t.mock.getter(SendKeys.prototype, 'isExhausted', () => network.nowMs > 20_000);
+  network.run(20_000 - network.nowMs);
   assert.deepEqual([a.failed.size, b.failed.size], [0, 0]);
-  network.run(20_000);
+  network.capture(a, udp(60, true));
+  network.run(500);
   assert.equal(a.failed.get(aId), 'key-worn-out');
   assert.equal(b.failed.get(bId), 'key-worn-out');
 });
