@@ -218,7 +218,7 @@ const WAITS: Readonly<Record<string, Wait>> = {
       'features/docker/networks/port-binder.ts waitUntilBound',
       'host/host-firewall.ts settle settleBridgeTable',
       'host/host-network.ts settleFirewall',
-      'host/reconciler/reconciled-plan.ts commit settle',
+      'host/reconciler/reconciled-plan.ts commit settle settleAnnounced',
       'host/reconciler/reconciler.ts commit',
       'lib/core/io/follower.ts settle',
     ],
