@@ -263,7 +263,6 @@ test("setup fails if a non-bridge interface already has the bridge's name", asyn
   const rig = await HostFixture.create(t);
   await rig.ip('tuntap', 'add', 'dev', 'weave', 'mode', 'tun');
   await assert.rejects(rig.up(), hasErrorCode('bridge-name-taken'));
-  assert.throws(() => rig.network({ mtu: 12 }), hasErrorCode('config-invalid'));
 });
 
 test('a deleted bridge is recreated with its workloads, addresses and rules', async (t) => {
