@@ -137,9 +137,9 @@ export class ReconciledPlan<Plan extends KernelPlan> implements Committable {
    * be provisional. It does not wait for later changes.
    * @throws {WeaveError} The kernel's error, or `stopping`.
    */
-  settle(): Promise<void> {
+  async settle(): Promise<void> {
     this.#deps.monitor.announceChanges();
-    return this.settleAnnounced();
+    await this.settleAnnounced();
   }
 
   /**

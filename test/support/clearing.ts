@@ -116,7 +116,7 @@ export class FailingRouter {
             count += Number(hasFailed);
             return differences;
           },
-          (error: unknown) => [this.#explainError(error)],
+          async (error: unknown) => [await this.#explainError(error)],
         );
         before = after;
         if (wrong.length === 0) continue;
@@ -214,7 +214,9 @@ export class FailingRouter {
     return { problems, kernel: new Set([...counts].map(([line, count]) => `${count} × ${line}`)) };
   }
 
-  #explainError(error: unknown): string {
+  async #explainError(error: unknown): Promise<string> {
+    // The socket of a router that exits closes before its end is reported.
+    await holdFor(underLoad(500));
     const { router } = this.#host;
     if (router === null || router.running()) return errorText(error);
     return `the router has exited: ${readFileSync(router.logPath, 'utf8').slice(-1200)}`;
