@@ -224,8 +224,13 @@ export class TableWriter<Plan extends KernelPlan> implements GuardedTables {
     const take = (): void => {
       this.#nextFingerprintAtMs = env.clock.nowMs() + FINGERPRINT_INTERVAL_MS;
       const fingerprint = this.#read();
-      // It must not include a change whose event is still waiting.
-      monitor.dispatchTableChanges();
+      try {
+        // It must not include a change whose event is still waiting.
+        monitor.dispatchTableChanges();
+      } catch {
+        // Without a fingerprint, the next event counts as a change.
+        return;
+      }
       if (!this.awaitsRepair && fingerprint) this.#fingerprint = fingerprint;
     };
     const waitMs = Math.max(QUIET_MS, this.#nextFingerprintAtMs - env.clock.nowMs());

@@ -173,6 +173,10 @@ export class HostMonitor {
   /** Announces the changes that have happened so far, without waiting for their burst to end. */
   announceChanges(): void {
     if (this.#sockets !== null) untracked(() => this.changeCount('ruleset'));
+    this.#announceNoted();
+  }
+
+  #announceNoted(): void {
     const topics = [...this.#unannounced];
     this.#unannounced.clear();
     outsideRequests(() => {
@@ -246,7 +250,7 @@ export class HostMonitor {
 
   #noteChange(topic: HostTopic): void {
     if (this.#unpublished.size === 0) setImmediate(() => this.#publish());
-    if (this.#unannounced.size === 0) setTimeout(() => this.announceChanges(), BURST_MS).unref();
+    if (this.#unannounced.size === 0) setTimeout(() => this.#announceNoted(), BURST_MS).unref();
     for (const each of topic === 'paths' ? ([topic, 'sysctls'] as const) : [topic]) {
       this.#unannounced.add(each);
       this.#counts[each] += 1;
