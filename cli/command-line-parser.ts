@@ -61,8 +61,8 @@ interface YargsInternals {
 }
 
 /**
- * Stops yargs from rendering a command's help on every run, in case the handler asks for it. None
- * of ours does, and rendering takes longer than most commands.
+ * yargs renders a command's help on every run, in case the handler asks for it. That takes longer
+ * than most commands, and no handler asks, so this turns it off.
  */
 function withoutHelpCache(parser: Argv<HandlerArgs>): Argv<HandlerArgs> {
   const usage = (parser as typeof parser & YargsInternals).getInternalMethods().getUsageInstance();

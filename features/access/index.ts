@@ -117,20 +117,21 @@ export function connectRules(
     return enforcement.fault ?? versionFault;
   });
   const gate = new AdminGate({ ...context, authority, enforcement, faults });
-  const countWorkerKinds = (): number =>
+  // The grants' guard is needed from the first worker without `*`, and the gate from the first worker.
+  const countNeededGuards = (): number =>
     Number(authority.members.grants.byWorker.size > 0) + Number(gate.hasWorkers);
-  let guardedKinds = 0;
+  let activeGuards = 0;
   // The data plane stays safe with the tables before and after each write.
   const guards = enforcement.plan.guard(() => {
     if (scope.isStopping) return;
     const versions = enforcement.versionsInKernel;
     grants?.guard(versions.map(({ guardedAddresses }) => guardedAddresses));
     gate.guard(versions.map(({ protectedTargets }) => protectedTargets));
-    guardedKinds = countWorkerKinds();
+    activeGuards = countNeededGuards();
   });
-  // The link of the first worker, or of the first without `*`, could precede the guards' next turn.
+  // That worker's link could precede the guards' next turn.
   authority.members.subscribe(() => {
-    if (guardedKinds < 2 && countWorkerKinds() > guardedKinds) guards.catchUp();
+    if (activeGuards < 2 && countNeededGuards() > activeGuards) guards.catchUp();
   });
   context.names?.server.redirector.setGuard(
     createOtherDnsGuard(context, enforcement.dnsAdmission, gate, guards),
