@@ -150,6 +150,8 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
   );
   const behindNat = (report.relayedPeers ?? []).map(({ peer }) => peer);
   const bootIds = new Map(report.routers?.map(({ peer, bootId }) => [peer, bootId]));
+  // Reading `entries` would build the list.
+  const records = (report.dns?.liveEntries ?? 0) + (report.dns?.tombstones ?? 0);
   return {
     version: report.version,
     hosts: hostsOf(report, classified, [], [], new Map()),
@@ -161,8 +163,7 @@ export function buildNetworkSnapshot(report: RouterStatusReport): NetworkSnapsho
     ),
     removedPeers: new Set(listRemovals(report).map(({ peer }) => peer)),
     problems: problemsOf(report).filter((problem) => areaOf(problem) !== HOST_AREA),
-    workloads:
-      (report.dns?.entries.length ?? 0) > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
+    workloads: records > MAX_SNAPSHOT_RECORDS ? null : listWorkloads(report, []),
     relayedPeers: new Set([...failed.map(({ name }) => name), ...behindNat]),
   };
 }

@@ -2,11 +2,7 @@
 
 import { Histogram } from 'prom-client';
 import type { DnsServerStatus } from '../../dns/io/dns-server.ts';
-import {
-  compareNameEntriesForDisplay,
-  type DnsNameEntry,
-  isLiveNameEntry,
-} from '../../dns/name-entry.ts';
+import { compareNameEntriesForDisplay, type DnsNameEntry } from '../../dns/name-entry.ts';
 import type { DnsStatusReport, RouterStatusReport } from '../../lib/api/status-report.ts';
 import { EXTERNAL_ADDRESS_ID } from '../../lib/core/containers.ts';
 import type { ReportMetrics } from '../../lib/core/metrics.ts';
@@ -32,7 +28,9 @@ export interface DnsReportInput {
   readonly ttlSeconds: number;
   /** The DNS server's address and port. */
   readonly address: string;
-  readonly entries: readonly DnsNameEntry[];
+  /** Returns a new array. It is only called if the report's `entries` are read. */
+  readonly listEntries: () => DnsNameEntry[];
+  readonly liveEntries: number;
   readonly tombstones: number;
   /** The last A records of the hosts that have disappeared. */
   readonly lastSeen?: readonly DnsNameEntry[];
@@ -66,15 +64,18 @@ export function buildDnsReport(input: DnsReportInput): DnsStatusReport {
     ttlSeconds: input.ttlSeconds,
     // The list is built on demand, because the periodic report for the event log omits it.
     get entries() {
-      entries ??= input.entries.toSorted(compareNameEntriesForDisplay).map((entry) => ({
-        ...describeRecord(entry),
-        version: entry.version,
-        tombstone: entry.tombstone,
-      }));
+      entries ??= input
+        .listEntries()
+        .sort(compareNameEntriesForDisplay)
+        .map((entry) => ({
+          ...describeRecord(entry),
+          version: entry.version,
+          tombstone: entry.tombstone,
+        }));
       return entries;
     },
     addresses: [...addresses],
-    liveEntries: input.entries.filter(isLiveNameEntry).length,
+    liveEntries: input.liveEntries,
     tombstones: input.tombstones,
     ...(lastSeen.length > 0 && { lastSeen }),
     ...counts,

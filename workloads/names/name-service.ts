@@ -105,8 +105,8 @@ export class NameService {
   readonly #names: DnsNameRegistry;
   readonly #workloadRegistrar: WorkloadDnsNameRegistrar;
   readonly #hostRegistrar: HostDnsNameRegistrar | null;
-  /** Whether each local entry's address is a derived one. Every save asks, and parsing is slow. */
-  readonly #isDerivedByEntry = new WeakMap<DnsNameEntry, boolean>();
+  /** The frozen form in which each local entry was last saved, whose text the store reuses. */
+  readonly #storedByEntry = new WeakMap<DnsNameEntry, StoredDnsName>();
   readonly #startedMs: number;
 
   constructor(context: NameContext, rules: WorkloadRules | null) {
@@ -211,7 +211,8 @@ export class NameService {
     return {
       domain,
       ...this.server.report(),
-      entries: this.list(),
+      listEntries: () => this.list(),
+      liveEntries: table.size - table.tombstoneCount,
       tombstones: table.tombstoneCount,
       lastSeen: table.droppedPeerEntries,
       counters,
@@ -414,17 +415,14 @@ export class NameService {
       const { hostname, containerId, type, data, isAutomatic } = entry;
       const isHost =
         containerId === EXPOSED_HOST_OWNER_ID || containerId === HOST_DNS_PSEUDO_CONTAINER_ID;
-      return {
-        hostname,
-        containerId,
-        type,
-        data,
-        attached: isHost || workloadRegistry.isAttached(containerId),
-        isDerivedIpv6: this.#isDerivedByEntry.getOrInsertComputed(entry, () =>
-          this.#isDerivedIpv6(entry),
-        ),
-        ...(isAutomatic && { isAutomatic }),
-      };
+      const attached = isHost || workloadRegistry.isAttached(containerId);
+      const known = this.#storedByEntry.get(entry);
+      if (known?.attached === attached) return known;
+      const isDerivedIpv6 = this.#isDerivedIpv6(entry);
+      const name = { hostname, containerId, type, data, attached, isDerivedIpv6 };
+      const stored = Object.freeze({ ...name, ...(isAutomatic && { isAutomatic }) });
+      this.#storedByEntry.set(entry, stored);
+      return stored;
     });
   }
 

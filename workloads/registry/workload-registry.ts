@@ -656,13 +656,23 @@ export class WorkloadRegistry {
 const isAttached = (entry: WorkloadEntry | undefined): boolean =>
   entry?.state === 'running' && entry.port !== null;
 
-const toStored = ({ id, port, engine, spec, routes }: WorkloadEntry): StoredWorkload => ({
-  id,
-  port,
-  engine,
-  spec,
-  routes,
-});
+const storedForms = new WeakMap<WorkloadEntry, StoredWorkload>();
+
+/** Returns the same frozen object until the entry changes, so that a save can reuse its text. */
+function toStored(entry: WorkloadEntry): StoredWorkload {
+  const { id, port, engine, spec, routes } = entry;
+  const known = storedForms.get(entry);
+  if (
+    known?.port === port &&
+    known.engine === engine &&
+    known.spec === spec &&
+    known.routes === routes
+  )
+    return known;
+  const stored = Object.freeze({ id, port, engine, spec, routes });
+  storedForms.set(entry, stored);
+  return stored;
+}
 
 /** Returns the `net:` argument that requests an address in the same subnet. */
 export const subnetArgument = (cidr: string): string =>

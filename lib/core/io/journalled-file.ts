@@ -74,7 +74,8 @@ export class JournalledFile<T extends object> {
   }
 
   /**
-   * Resolves once the content is on disk. Calls must not overlap.
+   * Resolves once the content is on disk. Calls must not overlap. A list's item that is frozen is
+   * serialised only once, so nothing inside it may change.
    * @throws {WeaveError} `state-unwritable`, in which case the previous content is intact.
    */
   async write(content: T): Promise<void> {
@@ -126,11 +127,18 @@ export class JournalledFile<T extends object> {
   }
 }
 
+const frozenTexts = new WeakMap<object, string>();
+
+const toItemText = (item: unknown): string =>
+  item instanceof Object && Object.isFrozen(item)
+    ? frozenTexts.getOrInsertComputed(item, () => JSON.stringify(item))
+    : JSON.stringify(item);
+
 const toTexts = (content: object): Texts =>
   new Map(
     Object.entries(content).map(([key, value]) => [
       key,
-      Array.isArray(value) ? value.map((item) => JSON.stringify(item)) : JSON.stringify(value),
+      Array.isArray(value) ? value.map(toItemText) : JSON.stringify(value),
     ]),
   );
 

@@ -55,7 +55,8 @@ export class FakeNames {
       domain: this.domain,
       ttlSeconds: 1,
       address: this.server.addressAndPort(),
-      entries: this.list(),
+      listEntries: () => [...this.list()],
+      liveEntries: this.list().filter(({ tombstone }) => tombstone === 0).length,
       tombstones: 0,
       counters: {},
       server: {

@@ -61,15 +61,17 @@ function dnsInput(dns: DnsStatusReport): DnsReportInput {
     domain: dns.Domain,
     ttlSeconds: dns.TTL,
     address: dns.Address,
-    entries: (dns.Entries ?? []).map((entry) => ({
-      hostname: entry.Hostname,
-      origin: parsePeerName(entry.Origin),
-      containerId: entry.ContainerID,
-      type: 'A',
-      data: entry.Address,
-      version: entry.Version,
-      tombstone: entry.Tombstone,
-    })),
+    listEntries: () =>
+      (dns.Entries ?? []).map((entry) => ({
+        hostname: entry.Hostname,
+        origin: parsePeerName(entry.Origin),
+        containerId: entry.ContainerID,
+        type: 'A',
+        data: entry.Address,
+        version: entry.Version,
+        tombstone: entry.Tombstone,
+      })),
+    liveEntries: (dns.Entries ?? []).filter((entry) => entry.Tombstone === 0).length,
     tombstones: 1,
     counters: { 'names-corrected': 2 },
     server: {
@@ -222,6 +224,7 @@ test('unresponsive resolvers, clock skew and mismatched DNS domains raise warnin
   const warningsOf = (names: Partial<DnsProblemInput>): readonly string[] =>
     explainDnsProblems({
       ...dns,
+      entries: dns.listEntries(),
       hiddenNames: [],
       throttledClients: [],
       clockSkewS: null,

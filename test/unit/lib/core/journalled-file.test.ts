@@ -73,3 +73,19 @@ test('a journal counts up to its damage, and not at all for another file', async
   plain.replaceSync({ ...LARGE, vms: ['z'] });
   assert.deepEqual(open().load()?.vms, ['z']);
 });
+
+test('a frozen item is serialised once, and an edit inside another item is saved', async (t) => {
+  const { paths } = setUp(t);
+  const objects = schema.extend({ vms: z.array(z.object({ seen: z.number() })) });
+  const open = () => new JournalledFile(paths, objects, silentLogger);
+  const toJSON = t.mock.fn(() => ({ seen: 1 }));
+  const [frozen, edited] = [Object.freeze({ seen: 1, toJSON }), { seen: 2 }];
+  const [file, content] = [open(), { ...LARGE, vms: [frozen, edited] }];
+  await file.write(content);
+  toJSON.mock.resetCalls();
+  edited.seen = 3;
+  await file.write(content);
+  assert.equal(toJSON.mock.callCount(), 0);
+  assert.deepEqual(open().load()?.vms, [{ seen: 1 }, { seen: 3 }]);
+  await file.close();
+});

@@ -93,3 +93,13 @@ for (const [path, createEvents] of Object.entries(SOURCES)) {
     for (const line of lines) assert.ok(line.length <= MAX_CHARS && !ADVICE.test(line), line);
   });
 }
+
+test('a sample of a network with many names does not list them', () => {
+  const report = fromServedReport(syntheticReport(3));
+  const dns = Object.create(report.dns, {
+    liveEntries: { value: 9_900 },
+    entries: { get: () => assert.fail('the names were listed') },
+  });
+  assert.notEqual(SNAPSHOT.workloads, null);
+  assert.equal(buildNetworkSnapshot({ ...report, dns }).workloads, null);
+});
