@@ -39,7 +39,7 @@ export class BridgeNetfilter {
 
   /**
    * Enables netfilter on the bridge if necessary. Call this every second, because the kernel sends
-   * no notification when the option changes.
+   * no notification when the module is unloaded.
    * @returns Whether another program had disabled the option.
    */
   check(): boolean {
@@ -47,12 +47,12 @@ export class BridgeNetfilter {
     const { log } = this.#deps.env;
     try {
       this.problem.value = this.#loadModule();
-      const bridge = ip.link(netns.host, this.#bridge);
+      const bridge = ip.links(netns.host, 'announced').find(({ name }) => name === this.#bridge);
       const wasEnabled = this.#isEnabled;
       // If the bridge was deleted and recreated, netfilter is off by default. That is expected, so
       // enabling netfilter on the new bridge does not log a warning.
-      this.#isEnabled = bridge !== null;
-      if (bridge === null || bridge.filtersPackets) return false;
+      this.#isEnabled = bridge !== undefined;
+      if (bridge === undefined || bridge.filtersPackets) return false;
       ip.change(netns.host, [{ setBridge: this.#bridge, filtersPackets: true }]);
       if (!wasEnabled) return false;
       const text = 're-enabled netfilter on the bridge after another program disabled it';

@@ -14,7 +14,7 @@ import { NFLOG_CAPTURE_BYTES } from '../../../host/filter/parse-flow.ts';
 import type { EnforcementContext } from '../context.ts';
 import type { BridgePort } from './compile-nft-tables.ts';
 
-/** The kernel announces no change of the bridge's option, and a flood must not wake the router. */
+/** Nothing announces that br_netfilter is unloaded, and a flood must not wake the router. */
 const POLL_INTERVAL_MS = 1000;
 
 export class TableSupport {
