@@ -4,7 +4,7 @@
  * test -- --help` lists the arguments.
  */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { availableParallelism, tmpdir } from 'node:os';
+import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runner/attempts.ts';
 import { explore } from './runner/explore.ts';
@@ -19,6 +19,7 @@ import {
   listIncomplete,
   renderReport,
 } from './runner/report.ts';
+import { runConcurrently } from './runner/run-concurrently.ts';
 import { GROUPS, parseRunOptions, type RunOptions, UsageError } from './runner/run-options.ts';
 import { SavedResults } from './runner/saved-results.ts';
 import { sharedProcessSource } from './runner/shared-process.ts';
@@ -69,33 +70,6 @@ function buildSharedTools(files: readonly string[]): void {
   if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());
   // The files report a missing program themselves.
   if (files.some((name) => name.startsWith('cluster/'))) requirePrograms({ skip: () => {} });
-}
-
-/**
- * Runs two jobs with hosts per CPU. They spend half their time waiting, so for every two CPUs, one
- * job that computes fills the gaps. Each kind gets the other's places once that has run out. Large
- * jobs have stages of their own, in which one more than the number of CPUs run at a time.
- */
-async function runConcurrently(
-  jobs: readonly TestJob[],
-  run: (job: TestJob) => Promise<void>,
-): Promise<void> {
-  const queueOf = (kind: TestJob['kind']) => jobs.filter((job) => job.kind === kind);
-  const [computing, hosts, large] = [queueOf('computing'), queueOf('hosts'), queueOf('large')];
-  const work = async (...queues: TestJob[][]): Promise<void> => {
-    const next = () => queues.find((queue) => queue.length > 0)?.shift();
-    for (let job = next(); job !== undefined; job = next()) await run(job);
-  };
-  const cpus = Array.from({ length: availableParallelism() }, (_, cpu) => cpu);
-  await Promise.all([
-    work(large),
-    ...cpus.map(() => work(hosts, computing)),
-    ...cpus.map((cpu) =>
-      cpu % 2 === 0 ? work(computing, hosts, large) : work(hosts, computing, large),
-    ),
-    work(hosts),
-  ]);
-  await work(queueOf('alone'));
 }
 
 /** Runs the files in stages, and appends each result to `attempts`. */
