@@ -79,7 +79,7 @@ e2e(
     // Only the founding command prints a token, so a second start has the summary without it.
     assert.match(
       `${again}`,
-      /already running.*This host is 10\..*'weave join-token.*^Dashboard: .*^Stop: /ms,
+      /already running.*This host is 10\..*'\.\/weave join-token.*^Dashboard: .*^Stop: /ms,
     );
     assert.match(`${joined}`, /^Connected to host1, encrypted\.$/m);
     assert.match(`${stopped}`, /^Weave Net has stopped\.[\s\S]*\nWeave Net is not running\.\n$/);
