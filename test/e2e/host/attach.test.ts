@@ -351,10 +351,11 @@ test('concurrent attach requests do not interfere, even for namespaces with simi
   );
   const cidr = (n: number): string => `10.2.1.${n + 1}/24`;
   await Promise.all(
-    names.flatMap((name, n) => [
-      network.interfaceManager.attach(name, [cidr(n)], PLAIN),
-      network.interfaceManager.attach(name, [cidr(n)], PLAIN),
-    ]),
+    names.map(async (name, n) => {
+      // AddressAssigner passes on the requests for one workload in turn.
+      await network.interfaceManager.attach(name, [cidr(n)], PLAIN);
+      await network.interfaceManager.attach(name, [cidr(n)], PLAIN);
+    }),
   );
   const list = await network.attachments();
   assert.deepEqual(list.map((entry) => entry.target).sort(), [...names].sort());

@@ -91,13 +91,15 @@ function rigWithAllocator() {
       },
       interfaceManager: {
         attach: async (_target: string, cidrs: readonly string[]) => {
-          configured.push(...cidrs);
+          const missing = cidrs.filter((cidr) => !configured.includes(cidr));
+          await new Promise(setImmediate);
+          configured.push(...missing);
           return { cidrs };
         },
       },
     }),
   );
-  return { assigner, owners, waiting };
+  return { assigner, owners, waiting, configured };
 }
 
 test('if weave expose fails halfway, the addresses that are on the bridge stay allocated', async () => {
@@ -105,6 +107,13 @@ test('if weave expose fails halfway, the addresses that are on the bridge stay a
   const exposing = assigner.expose(['10.2.1.1/24', '10.2.2.1/24'], { masquerade: false });
   await assert.rejects(exposing, /network taken/);
   assert.deepEqual([...owners.keys()], ['10.2.1.1']);
+});
+
+test('two attaches of one workload at the same time add its address once', async () => {
+  const { assigner, configured } = rigWithAllocator();
+  const attach = () => assigner.attach('blue', ['10.2.1.1/24'], { multicastRoute: false });
+  await Promise.all([attach(), attach()]);
+  assert.deepEqual(configured, ['10.2.1.1/24']);
 });
 
 test('a failed attach does not release an address that a concurrent attach has configured', async () => {
