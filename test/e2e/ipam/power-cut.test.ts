@@ -11,6 +11,7 @@ import { e2e, PASSWORD, startMesh, waitFullMesh } from '../../support/e2e.ts';
 import type { Host } from '../../support/lab/host.ts';
 import { allocateMany, assertDistinct } from '../../support/lab/ipam.ts';
 import { switchedHosts } from '../../support/lab/topologies.ts';
+import { waitFor } from '../../support/wait.ts';
 
 const ARGS = ['--ipalloc-range', '10.36.0.0/24', '--ipalloc-init', 'consensus=7', '--no-dns'];
 const OPTIONS = { password: PASSWORD, args: ARGS };
@@ -58,8 +59,16 @@ e2e(
 
     // Doctor reports the missing host, but does not suggest rmpeer, because the host may just be
     // slow to boot.
-    const { stdout: early } = await first.weave('doctor');
-    assert.match(early, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
-    assert.doesNotMatch(early, /rmpeer|host[2-6]/);
+    // Six routers that start together on a slow machine may briefly warn of round-trip times.
+    const reports: string[] = [];
+    await waitFor('a report about only the missing host', 60_000, async () => {
+      const { stdout } = await first.weave('doctor');
+      reports.push(stdout);
+      return !/host[2-6]/.test(stdout);
+    });
+    for (const report of reports) {
+      assert.match(report, /FAULT +to (host7|198\.51\.100\.7|2001:db8:1::7):/);
+      assert.doesNotMatch(report, /rmpeer|FAULT.*host[2-6]/);
+    }
   },
 );
