@@ -96,7 +96,7 @@ for (const [path, createEvents] of Object.entries(SOURCES)) {
 
 test('a sample of a network with many names does not list them', () => {
   const report = fromServedReport(syntheticReport(3));
-  const dns = Object.create(report.dns, {
+  const dns = Object.create(report.dns ?? null, {
     liveEntries: { value: 9_900 },
     entries: { get: () => assert.fail('the names were listed') },
   });
