@@ -10,8 +10,8 @@ import { type Attempt, chooseRetries, decisiveAttempts, hasFailed } from './runn
 import { explore } from './runner/explore.ts';
 import { Checkout } from './runner/inputs.ts';
 import { isolation } from './runner/isolation.ts';
-import { declaredTools, planJobs, STAGES, selectFiles, type TestJob } from './runner/plan.ts';
-import { lint, provideTools } from './runner/prepare.ts';
+import { planJobs, STAGES, selectFiles, type TestJob } from './runner/plan.ts';
+import { buildSharedTools, lint, provideTools } from './runner/prepare.ts';
 import {
   describeResult,
   describeTotals,
@@ -26,8 +26,7 @@ import { sharedProcessSource } from './runner/shared-process.ts';
 import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.ts';
 import { testArguments, testPath } from './runner/test-names.ts';
 import { readToolVersions } from './runner/tool-versions.ts';
-import { requirePrograms } from './support/cluster/programs.ts';
-import { defaultEngineName, type EngineName, findEngine } from './support/lab/docker-engines.ts';
+import type { EngineName } from './support/lab/docker-engines.ts';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.ts';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.ts';
 import { TOOL_CACHE } from './support/tool-cache.ts';
@@ -62,14 +61,6 @@ function entryFileOf({ name, files }: TestJob): string {
   const path = join(sharedEntries, `${name.replace(/\W/g, '-')}.test.mjs`);
   writeFileSync(path, sharedProcessSource(files.map(testPath)));
   return path;
-}
-
-/** Builds the large programs that the files share, so that each is built only once. */
-function buildSharedTools(files: readonly string[]): void {
-  if (isolation().kind !== 'root') return;
-  if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());
-  // The files report a missing program themselves.
-  if (files.some((name) => name.startsWith('cluster/'))) requirePrograms({ skip: () => {} });
 }
 
 /** Runs the files in stages, and appends each result to `attempts`. */

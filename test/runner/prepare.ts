@@ -1,14 +1,18 @@
-/** Prepares the machine and the clone for a run: linters, Debian packages and bundles. */
+/** Prepares the machine and the clone for a run: linters, packages, bundles and Go programs. */
 import { spawnSync } from 'node:child_process';
-import { existsSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { installTools } from '../../scripts/apt.mjs';
 import { CROSS_TOOLS, confirmInstall, PACKAGE_TOOLS } from '../../scripts/debian-packages.ts';
 import { buildAegis } from '../../scripts/run-build.ts';
 import { fail } from '../../scripts/supported-node.mjs';
 import { provideBundles } from '../support/bundles.ts';
+import { buildExtras, requirePrograms } from '../support/cluster/programs.ts';
+import { defaultEngineName, findEngine } from '../support/lab/docker-engines.ts';
 import { projectRoot } from '../support/vectors.ts';
+import { isolation } from './isolation.ts';
 import { declaredTools, needsBundles } from './plan.ts';
 import type { RunOptions } from './run-options.ts';
+import { testPath } from './test-names.ts';
 import { NETWORK_TOOLS, requiredPackages } from './tools.ts';
 
 /** Checks the types and runs the linters. It exits if one fails. */
@@ -45,4 +49,23 @@ export async function provideTools(files: readonly string[], options: RunOptions
   installTools(withLarge ? { ...small, ...large } : small);
   if (needsBundles(files)) provideBundles();
   if (withLarge && needsAegis) buildAegis();
+}
+
+/** Lists the programs that a file passes to `buildExtras`. */
+const listExtras = (name: string) =>
+  [...readFileSync(testPath(name), 'utf8').matchAll(/buildExtras\('(.+)'\)/g)].flatMap(
+    ([, names = '']) => names.split("', '"),
+  ) as Parameters<typeof buildExtras>;
+
+/**
+ * Builds the large programs that the files need. A build inside a file would use up that file's time
+ * limit, and starve the routers of the others.
+ */
+export function buildSharedTools(files: readonly string[]): void {
+  if (isolation().kind !== 'root') return;
+  if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());
+  const clusterFiles = files.filter((name) => name.startsWith('cluster/'));
+  // The files report a missing program themselves.
+  if (clusterFiles.length > 0 && requirePrograms({ skip: () => {} }) !== null)
+    buildExtras(...clusterFiles.flatMap(listExtras));
 }
