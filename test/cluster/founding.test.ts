@@ -128,7 +128,10 @@ test('a cluster keeps one network through lost disks, starts over on request, an
     const cluster = await Cluster.start(lab, programs, { nodes: 3 });
     const [first, second, third] = cluster.nodes as Trio;
     await cluster.apply(manifestText(MANIFEST));
-    await cluster.apply([webPod('a', first), webPod('b', second), webPod('c', third)]);
+    // For a list, kubectl would wait for the API server to compile its whole OpenAPI v2 document,
+    // while the starting routers have priority.
+    const pods = [webPod('a', first), webPod('b', second), webPod('c', third)];
+    await cluster.apply(pods.map((pod) => `---\n${JSON.stringify(pod)}\n`).join(''));
     await waitUntilPodsTalk(cluster, ['a', 'b', 'c']);
     await reinstallTwoNodes(cluster);
     await startOver(t, cluster);
