@@ -1,7 +1,7 @@
 /** Observes which of the project's files a test process reads. */
 import fs from 'node:fs';
 import { syncBuiltinESMExports } from 'node:module';
-import { relative } from 'node:path';
+import { relative, resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 
 /** The functions of `node:fs` whose first argument is a path that they read. */
@@ -9,6 +9,8 @@ const READERS =
   /^(access|copyFile|cp|createReadStream|exists|l?stat|open|readdir|readFile)(Sync)?$/;
 /** Matches the paths outside the project, and those that are generated or have a lock file. */
 const NOT_SOURCE = /^(\.\.|\.git|\.tmp|dist[\w-]*|node_modules)(\/|$)/;
+/** Matches the end of a glob, from its first component with a wildcard or else its last one. */
+const BELOW_FIXED_DIRECTORY = /[^/]*([*?[{(].*)?$/;
 
 /**
  * Calls `onRead` once for each path, relative to `root`. A directory whose entries were read ends in
@@ -27,8 +29,10 @@ export function traceReads(root: string, onRead: (pattern: string) => void): voi
   };
   const observe = (name: string, [path, options]: unknown[]): void => {
     const { recursive, cwd = '.' } = Object(options);
-    if (name.startsWith('glob')) report(cwd, '/**');
-    else if (name.startsWith('readdir')) report(path, recursive ? '/**' : '/*');
+    if (name.startsWith('glob')) {
+      for (const glob of [path].flat())
+        report(resolve(cwd, String(glob).replace(BELOW_FIXED_DIRECTORY, '')), '/**');
+    } else if (name.startsWith('readdir')) report(path, recursive ? '/**' : '/*');
     else report(path, '');
     if (name.startsWith('cp')) report(path, '/**');
   };

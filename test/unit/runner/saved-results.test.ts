@@ -137,3 +137,14 @@ test("a test process's reads are traced, however it imports the functions", (t) 
   const output = execFileSync(process.execPath, argv, { cwd: root, encoding: 'utf8' });
   assert.equal(output, 'docs/guide.md\nmissing.md\n./*\nlib/**\n');
 });
+
+test('a glob counts as a read of only the directories that it can match', (t) => {
+  const { root } = createClone(t);
+  const program = `import { globSync } from 'node:fs';
+    import { traceReads } from '${new URL('../../runner/trace-reads.ts', import.meta.url)}';
+    traceReads(process.cwd(), (read) => read.endsWith('**') && console.log(read));
+    globSync(['dist/{a,b}.js', 'router/start.ts']); globSync('*/a/*.md', { cwd: 'docs' });`;
+  const argv = ['--input-type=module', '--eval', program];
+  const output = execFileSync(process.execPath, argv, { cwd: root, encoding: 'utf8' });
+  assert.equal(output, 'router/**\ndocs/**\n');
+});
