@@ -94,7 +94,7 @@ async function runStages(
     const jobs = planned.filter((job) => job.stage === stage);
     if (mode === 'verify' && stage === 'e2e') process.env['DOCKER_ENGINE'] = CURRENT_DOCKER;
     if (mode !== 'test' && jobs.length > 0) console.log(`Starting the stage "${stage}".`);
-    buildSharedTools(jobs.flatMap((job) => job.files));
+    await buildSharedTools(jobs.flatMap((job) => job.files));
     await runConcurrently(jobs, run);
     for (const job of chooseRetries(attempts).filter((job) => job.stage === stage))
       await run(job, true);

@@ -1,4 +1,4 @@
-/** Prepares the machine and the clone for a run: linters, packages, bundles and Go programs. */
+/** Prepares the machine and the clone for a run: linters, packages, bundles and images. */
 import { spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { installTools } from '../../scripts/apt.mjs';
@@ -7,6 +7,7 @@ import { buildAegis } from '../../scripts/run-build.ts';
 import { fail } from '../../scripts/supported-node.mjs';
 import { provideBundles } from '../support/bundles.ts';
 import { buildExtras, requirePrograms } from '../support/cluster/programs.ts';
+import { provideArm64Image } from '../support/lab/arm64-machine.ts';
 import { defaultEngineName, findEngine } from '../support/lab/docker-engines.ts';
 import { projectRoot } from '../support/vectors.ts';
 import { isolation } from './isolation.ts';
@@ -59,13 +60,14 @@ const listExtras = (name: string) =>
 
 /**
  * Builds the large programs that the files need. A build inside a file would use up that file's time
- * limit, and starve the routers of the others.
+ * limit, and starve the routers of the others. The files report a missing program themselves.
  */
-export function buildSharedTools(files: readonly string[]): void {
+export async function buildSharedTools(files: readonly string[]): Promise<void> {
   if (isolation().kind !== 'root') return;
-  if (declaredTools(files).includes('docker')) findEngine(defaultEngineName());
+  const tools = declaredTools(files);
+  if (tools.includes('docker')) findEngine(defaultEngineName());
+  if (tools.includes('qemu-system-aarch64')) await provideArm64Image();
   const clusterFiles = files.filter((name) => name.startsWith('cluster/'));
-  // The files report a missing program themselves.
   if (clusterFiles.length > 0 && requirePrograms({ skip: () => {} }) !== null)
     buildExtras(...clusterFiles.flatMap(listExtras));
 }

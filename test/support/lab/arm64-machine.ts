@@ -66,13 +66,16 @@ cp "$root"/boot/initrd.img-* "$TREE.new/initrd"
 mkfs.ext4 -q -d "$root" "$TREE.new/disk" 3G >&2
 rm -rf "$root"`);
 
+/** Builds the disk image unless it is cached. Returns an error message, or null on success. */
+export const provideArm64Image = (): Promise<string | null> => provideTree(IMAGE, MAKE_IMAGE);
+
 export class Arm64Machine {
   /**
    * Boots a machine with the package at /tmp/weave-net.deb. Skips the test and returns null if the
    * disk image cannot be built.
    */
   static async boot(t: TestContext, bridge: string, deb: string): Promise<Arm64Machine | null> {
-    const problem = await provideTree(IMAGE, MAKE_IMAGE);
+    const problem = await provideArm64Image();
     if (problem !== null) {
       t.skip(problem);
       return null;
