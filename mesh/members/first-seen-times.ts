@@ -2,6 +2,7 @@
  * Remembers when this host first saw each certificate and policy entry. A rotation with `--since`
  * relies on these times, because a stolen admin can sign any date but cannot change them.
  */
+import { toDictionary } from '../../lib/core/dictionary.ts';
 import { formatFullGrantKey } from './grants.ts';
 import type { MemberSummary, MembershipChange, StoredMembershipState } from './membership-types.ts';
 import type { HostCertificate, TrustEntry } from './trust-record.ts';
@@ -22,7 +23,7 @@ export class FirstSeenTimes {
   }
 
   toStored(): StoredMembershipState['firstSeenMs'] {
-    return Object.fromEntries(this.#timesMs);
+    return toDictionary(this.#timesMs);
   }
 
   handleChange({ records, caKeyChange }: MembershipChange, nowMs: number): void {

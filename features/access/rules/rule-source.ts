@@ -3,6 +3,7 @@
  * with the CA key.
  */
 
+import { toDictionary } from '../../../lib/core/dictionary.ts';
 import { ROOT_DOMAIN } from '../../../lib/core/domain-name.ts';
 import { RequestError } from '../../../lib/core/errors.ts';
 import { OwnedFact } from '../../../lib/core/facts.ts';
@@ -150,7 +151,7 @@ export class RuleSource {
 
   /** Describes where each rule comes from. The keys are the results of `formatAllowRule`. */
   describeOrigins(): Record<string, string> {
-    return Object.fromEntries(
+    return toDictionary(
       this.#policies.entries
         .filter(isEnforcedPolicy)
         .map((entry) => [

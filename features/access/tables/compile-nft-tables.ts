@@ -48,6 +48,7 @@ import {
 } from '../../../lib/api/host-resource-names.ts';
 import { memoise } from '../../../lib/core/caches.ts';
 import { formatUniqueSubnets } from '../../../lib/core/cidr-validation.ts';
+import { mergeDictionaries, toDictionary } from '../../../lib/core/dictionary.ts';
 import {
   anyCidrContains,
   type Cidr,
@@ -223,17 +224,18 @@ export function compileAllowTables(
   const localTargets = [state.ports, state.hostIdentity ?? []]
     .flat()
     .filter((each) => evaluator.targetsOf(each).length > 0);
-  const sets: NftSets = {
-    ...addressSets('protected', [
+  const sets: NftSets = mergeDictionaries(
+    addressSets('protected', [
       ...sourceAddresses,
       ...localTargets.flatMap((target) => target.addresses),
     ]),
-    ...namedSets('from', namedSources, (name) => all.source(name).addresses),
-  };
-  const targetSets = (addressesOf: (to: string) => Ip[]): NftSets => ({
-    ...addressSets('targets', namedTargets.flatMap(addressesOf)),
-    ...namedSets('to', namedTargets, addressesOf),
-  });
+    namedSets('from', namedSources, (name) => all.source(name).addresses),
+  );
+  const targetSets = (addressesOf: (to: string) => Ip[]): NftSets =>
+    mergeDictionaries(
+      addressSets('targets', namedTargets.flatMap(addressesOf)),
+      namedSets('to', namedTargets, addressesOf),
+    );
   const vms = state.vms.map((vm) => ({ ...vm, targets: evaluator.targetsOf(vm) }));
   const vmAddresses = new Set(vms.flatMap(({ addresses }) => addresses));
   const selected = (to: string): Ip[] => [
@@ -251,30 +253,30 @@ export function compileAllowTables(
         from !== ANY_SOURCE_KEYWORD && state.hostAddresses.some((each) => all.has(from, each)),
     );
   const selectedSets = targetSets(selected);
-  const hostSets = {
-    ...sets,
-    ...selectedSets,
+  const hostSets = mergeDictionaries(
+    sets,
+    selectedSets,
     // These sets include the targets on other hosts, regardless of which host published the name.
-    ...addressSets(
+    addressSets(
       'all-targets',
       isSource ? [...state.formerTargets, ...all.namedTargets.flatMap(published)] : [],
     ),
-  };
+  );
   const remoteVms = namedTargets.flatMap((to) => remoteVmAddresses(to, all, state));
-  const portSets = {
-    ...sets,
-    ...(remoteVms.length === 0
+  const portSets = mergeDictionaries(
+    sets,
+    remoteVms.length === 0
       ? selectedSets
-      : targetSets((to) => [...selected(to), ...remoteVmAddresses(to, all, state)])),
-    ...addressSets('overlay-sources', sourceAddresses.filter(isOverlayAddress)),
-    ...addressSets('vms', [
+      : targetSets((to) => [...selected(to), ...remoteVmAddresses(to, all, state)]),
+    addressSets('overlay-sources', sourceAddresses.filter(isOverlayAddress)),
+    addressSets('vms', [
       ...vmAddresses,
       ...remoteVms,
       // An operator can name a VM's address too. LAN addresses are left out, because the host's
       // other bridges may carry them.
       ...namedTargets.flatMap(selected).filter(isOverlayAddress),
     ]),
-  };
+  );
   const chains = sharedChains(evaluator, state.routes);
   const routed = compileLanAntiSpoofingRules(state.routes, all, sourceAddresses);
   return [
@@ -354,7 +356,7 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
     const rules = (!evaluator.deniesAll && evaluator.rulesByTarget.get(to)) || [];
     // A single rule keeps its list, which spares a diff.
     const lines = rules.length === 1 ? render(rules[0] as AllowRule) : rules.flatMap(render);
-    return [`allow-${shortHash(to)}`, { rules: lines }];
+    return [`allow-${shortHash(to)}`, { rules: lines }] as const;
   });
   const targetJumps = jumpsByAddress(evaluator);
   const closedLans = routes.filter(({ isServedLocally }) => isServedLocally && evaluator.deniesAll);
@@ -362,15 +364,14 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
     ...toTargets(evaluator),
     ...closedLans.map(({ network }) => matchNetwork(network)),
   ];
-  return {
-    ...Object.fromEntries(allowChains),
+  return mergeDictionaries(toDictionary(allowChains), {
     'by-address': { rules: filtered.map((match) => `${match} goto filter-by-address`) },
     'filter-by-address': { rules: ['jump always-allow', ...targetJumps, 'goto log-drop'] },
     // Don't log dropped broadcast or multicast packets, because they were not addressed
     // specifically to the protected workload.
     'log-drop': { rules: [`meta pkttype != 1-2 ${LOG}`, drop('no-rule')] },
     spoofed: { rules: [`${LOG} prefix "${SPOOFED_LOG_PREFIX}"`, drop('forged')] },
-  };
+  });
 }
 
 /** Returns a jump to each target's `allow-…` chain. */
@@ -513,13 +514,12 @@ function hostTable(
   ];
   const betweenLans = betweenLansChains(evaluator, state.routes);
   return {
-    sets: {
-      ...sets,
-      ...addressSets('self', ownedAddresses),
-      ...addressSets(DNS_ADDRESS_SET, state.dns?.addresses ?? []),
-    },
-    chains: {
-      ...chains,
+    sets: mergeDictionaries(
+      sets,
+      addressSets('self', ownedAddresses),
+      addressSets(DNS_ADDRESS_SET, state.dns?.addresses ?? []),
+    ),
+    chains: mergeDictionaries(chains, {
       ...betweenLans,
       ...dns.chains,
       'always-allow': { rules: [...isReply.map((match) => `${match} accept`), ...ALWAYS] },
@@ -603,7 +603,7 @@ function hostTable(
         rules: [...routed.fromOwnLans, `iif != 0 ${notFrom} ct direction original goto spoofed`],
       },
       ...(afterSnat.length > 0 && hook('postrouting', afterSnat)),
-    },
+    }),
   };
 }
 
@@ -647,8 +647,7 @@ function portTable(
   // The hooks also see the host's other bridges, whose traffic must not be filtered.
   const isOtherBridge = `${IIF} != @known iifname != "${WEAVE_INTERFACE_NAME_PREFIX}*"`;
   return {
-    sets: {
-      ...sets,
+    sets: mergeDictionaries(sets, {
       ...Object.fromEntries(ownedAddresses),
       known: {
         declaration: 'type iface_index;',
@@ -659,10 +658,8 @@ function portTable(
         elements: state.otherPorts.map((index) => `${toIndexKey(index)}`),
       },
       ports: { declaration: 'type iface_index : verdict;', elements: verdicts },
-    },
-    chains: {
-      ...chains,
-      ...filterChains,
+    }),
+    chains: mergeDictionaries(chains, filterChains, {
       'always-allow': {
         rules: [
           `ether type { 0x8100, 0x88a8 } ${drop('unfiltered')}`,
@@ -737,6 +734,6 @@ function portTable(
           'ip daddr @vms4 goto by-address',
         ],
       },
-    },
+    }),
   };
 }
