@@ -55,15 +55,13 @@ export function listAttachedPorts(links: readonly LinkState[], bridge: string): 
  * container may be about to be attached while Docker has not yet moved a new interface into it.
  */
 export function listUnattachedPorts(links: readonly LinkState[], bridge: string): number[] {
-  const attached = listAttachedPorts(links, bridge);
+  const attached = new Set(listAttachedPorts(links, bridge));
   const isAttaching = links.some(
     ({ name, peerNetnsId }) =>
       name.startsWith(DOCKER_VETH_NAME_PREFIXES[0]) && peerNetnsId === null,
   );
   return links
-    .filter(
-      ({ master, index }) => master !== null && master !== bridge && !attached.includes(index),
-    )
+    .filter(({ master, index }) => master !== null && master !== bridge && !attached.has(index))
     .filter(({ kind }) => kind !== 'veth' || !isAttaching)
     .map(({ index }) => index);
 }

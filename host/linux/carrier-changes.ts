@@ -1,5 +1,6 @@
 /** Detects that a link has flapped or was replaced, even if that happened between two checks. */
-import type { HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
+import { memoise } from '../../lib/core/caches.ts';
+import type { HostInterfaces, HostMonitor } from '../../lib/sys/netlink/host-monitor.ts';
 
 export interface PortHistory {
   /** An interface that replaces another may have the same name, but has a new index. */
@@ -11,11 +12,14 @@ export interface PortHistory {
   readonly carrierChanges: number;
 }
 
+const indexByName = memoise(
+  ({ links }: HostInterfaces) => new Map(links.map((link) => [link.name, link])),
+);
+
 /** Returns the history of each of the host's interfaces, by name. */
 export const readPortHistories = (
   monitor: Pick<HostMonitor, 'interfaces'>,
-): ReadonlyMap<string, PortHistory> =>
-  new Map(monitor.interfaces('announced').links.map((link) => [link.name, link]));
+): ReadonlyMap<string, PortHistory> => indexByName(monitor.interfaces('announced'));
 
 /**
  * Returns whether a veth has come up more than once. Its creation and its first carrier count as

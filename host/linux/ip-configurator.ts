@@ -218,8 +218,9 @@ const linkStates = new WeakMap<HostInterfaces, readonly LinkState[]>();
 
 function toLinkStates({ links, addresses }: HostInterfaces): LinkState[] {
   const names = new Map(links.map(({ index, name }) => [index, name]));
-  const global = addresses.filter(({ isGlobal }) => isGlobal);
-  return links.map((link) => toLinkState(link, (index) => names.get(index) ?? null, global));
+  const nameOf: NameOf = (index) => names.get(index) ?? null;
+  const byLink = Map.groupBy(addresses, ({ interfaceIndex }) => interfaceIndex);
+  return links.map((link) => toLinkState(link, nameOf, byLink.get(link.index) ?? []));
 }
 
 /**

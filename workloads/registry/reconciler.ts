@@ -52,6 +52,7 @@ interface DesiredState {
   readonly entry: StoredWorkload;
   readonly wanted: WorkloadNetworkConfig;
   readonly port: PortHistory;
+  readonly tracked: TrackedWorkload;
 }
 
 interface TrackedWorkload {
@@ -65,7 +66,7 @@ export class WorkloadReconciler {
   readonly #host = derive(() => this.#hostGatewayState());
   #follower: Follower | null = null;
   /** The attached workloads by ID. The size is limited by the number of workloads. */
-  #tracked: ReadonlyMap<string, TrackedWorkload> = new Map();
+  readonly #tracked = new Map<string, TrackedWorkload>();
   /** The desired configuration of each workload, as of the last reconciliation. */
   #desired: readonly DesiredState[] = [];
   /** The indexes of the ports that an earlier router may have configured. */
@@ -146,7 +147,7 @@ export class WorkloadReconciler {
       const { entry, wanted } = desired;
       try {
         await this.#apply(desired, places);
-        this.#track(entry).applied = desired;
+        desired.tracked.applied = desired;
         if (entry.routes.length > 0) workloads.setRoutes(entry.id, wanted.routes);
       } catch (error) {
         failures.push(`${displayName(entry)}: ${errorText(error)}`);
@@ -158,27 +159,30 @@ export class WorkloadReconciler {
   #listDesired(entries: readonly StoredWorkload[]): DesiredState[] {
     const { workloads, hostDeps } = this.#context;
     this.#inheritedPorts ??= new Set(workloads.bridgePorts.value);
-    this.#tracked = new Map(entries.map((entry) => [entry.id, this.#track(entry)]));
     const ports = readPortHistories(hostDeps.monitor);
-    return entries.flatMap((entry) => {
+    const desired: DesiredState[] = [];
+    for (const entry of entries) {
+      const tracked = this.#tracked.get(entry.id) ?? this.#track(entry);
       // A workload without its port is exiting, or is being detached.
       const port = ports.get(entry.port ?? '');
-      return port === undefined ? [] : { entry, port, wanted: this.#track(entry).wanted.value };
-    });
+      if (port !== undefined) desired.push({ entry, port, tracked, wanted: tracked.wanted.value });
+    }
+    if (this.#tracked.size > entries.length) {
+      const ids = new Set(entries.map(({ id }) => id));
+      for (const id of this.#tracked.keys()) if (!ids.has(id)) this.#tracked.delete(id);
+    }
+    return desired;
   }
 
   #track(entry: StoredWorkload): TrackedWorkload {
     const { registry } = this.#context.workloads;
-    return (
-      this.#tracked.get(entry.id) ?? {
-        wanted: derive(() => this.#wantedFor(registry.find(entry.id) ?? entry, this.#host.value)),
-        applied: null,
-      }
+    const wanted = derive(() =>
+      this.#wantedFor(registry.find(entry.id) ?? entry, this.#host.value),
     );
+    return this.#tracked.getOrInsert(entry.id, { wanted, applied: null });
   }
 
-  #isDue({ entry, wanted, port }: DesiredState): boolean {
-    const { applied } = this.#track(entry);
+  #isDue({ entry, wanted, port, tracked: { applied } }: DesiredState): boolean {
     const isApplied =
       applied?.wanted === wanted &&
       applied.port.index === port.index &&

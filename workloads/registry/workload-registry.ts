@@ -162,6 +162,8 @@ interface WorkloadEntry extends AnnouncedFields {
   /** Whether the container restarted again during the current attach. */
   needsReattach: boolean;
   retryAtMs: number;
+  /** The last result of `toStored`. */
+  stored: StoredWorkload | null;
 }
 
 /** How long an exited workload keeps its addresses, in case it restarts. */
@@ -578,6 +580,7 @@ export class WorkloadRegistry {
       requestedAddresses: [],
       attachError: null,
       retryAtMs: 0,
+      stored: null,
     };
     this.#entries.set(id, entry);
     announce(this);
@@ -656,12 +659,9 @@ export class WorkloadRegistry {
 const isAttached = (entry: WorkloadEntry | undefined): boolean =>
   entry?.state === 'running' && entry.port !== null;
 
-const storedForms = new WeakMap<WorkloadEntry, StoredWorkload>();
-
 /** Returns the same frozen object until the entry changes, so that a save can reuse its text. */
 function toStored(entry: WorkloadEntry): StoredWorkload {
-  const { id, port, engine, spec, routes } = entry;
-  const known = storedForms.get(entry);
+  const { id, port, engine, spec, routes, stored: known } = entry;
   if (
     known?.port === port &&
     known.engine === engine &&
@@ -669,9 +669,8 @@ function toStored(entry: WorkloadEntry): StoredWorkload {
     known.routes === routes
   )
     return known;
-  const stored = Object.freeze({ id, port, engine, spec, routes });
-  storedForms.set(entry, stored);
-  return stored;
+  entry.stored = Object.freeze({ id, port, engine, spec, routes });
+  return entry.stored;
 }
 
 /** Returns the `net:` argument that requests an address in the same subnet. */
