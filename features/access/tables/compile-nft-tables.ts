@@ -364,7 +364,7 @@ function sharedChains(evaluator: RuleEvaluator, routes: readonly RoutedNetwork[]
     ...toTargets(evaluator),
     ...closedLans.map(({ network }) => matchNetwork(network)),
   ];
-  return mergeDictionaries(toDictionary(allowChains), {
+  return mergeDictionaries<NftChains[string]>(toDictionary(allowChains), {
     'by-address': { rules: filtered.map((match) => `${match} goto filter-by-address`) },
     'filter-by-address': { rules: ['jump always-allow', ...targetJumps, 'goto log-drop'] },
     // Don't log dropped broadcast or multicast packets, because they were not addressed
