@@ -26,7 +26,7 @@ import { sharedProcessSource } from './runner/shared-process.ts';
 import { type FileResult, prepareTestProcesses, runTestFile } from './runner/test-file.ts';
 import { testArguments, testPath } from './runner/test-names.ts';
 import { readToolVersions } from './runner/tool-versions.ts';
-import type { EngineName } from './support/lab/docker-engines.ts';
+import { CURRENT_DOCKER } from './support/lab/docker-engines.ts';
 import { UNDERLAY_VARIABLE } from './support/lab/underlay.ts';
 import { IN_KERNEL_VARIABLE, THOROUGH_VARIABLE } from './support/thoroughness.ts';
 import { TOOL_CACHE } from './support/tool-cache.ts';
@@ -43,8 +43,6 @@ const NARROWING_VARIABLES = [
   /^(DEBIAN_RELEASE|KUBERNETES_VERSION|DOCKER_ENGINE|SEED_OFFSET)$/,
   /^WEAVE_(BUILD_VERSION|LANES|TRANSFER_BYTES|TEST_THOROUGH|TEST_IN_KERNEL)$/,
 ];
-/** The engine for the stages that `npm run verify` adds to CI, which has no time to build it. */
-const CURRENT_DOCKER: EngineName = '29';
 
 const REPORT_PATH = join(projectRoot, '.tmp/verify/report.md');
 const EXIT_CODES = { passed: 0, failed: 1, usage: 2, outOfTime: 3 } as const;

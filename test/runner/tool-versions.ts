@@ -2,15 +2,18 @@
 import { spawnSync } from 'node:child_process';
 import { existsSync, statSync } from 'node:fs';
 import { machine, release } from 'node:os';
+import { dirname, join } from 'node:path';
 import { findPreviousReleaseTag } from '../support/lab/previous-release.ts';
 import { projectRoot } from '../support/vectors.ts';
 import { declaredTools, loads } from './plan.ts';
 import { NETWORK_TOOLS, TOOLS } from './tools.ts';
 
-/** Identifies the file or directory that a variable names. */
-function describePathIn(variable: string): string {
+/** Identifies the file or directory that a variable names, and some files beside it. */
+function describePathIn(variable: string, ...siblings: string[]): string {
   const path = process.env[variable] ?? '';
-  return existsSync(path) ? `${path} ${statSync(path).mtimeMs}` : '';
+  return [path, ...siblings.map((name) => join(dirname(path), name))]
+    .map((each) => (existsSync(each) ? `${each} ${statSync(each).mtimeMs}` : ''))
+    .join();
 }
 
 /**
@@ -24,7 +27,7 @@ export async function readToolVersions(): Promise<(files: readonly string[]) => 
   const machineTools = [process.version, machine(), release(), process.getuid?.()];
   const byModule = Object.entries({
     'support/lab/previous-release.ts': await findPreviousReleaseTag(projectRoot),
-    'support/lab/real-router.ts': describePathIn('WEAVE_REAL_ROUTER'),
+    'support/lab/real-router.ts': describePathIn('WEAVE_REAL_ROUTER', 'weaveutil'),
     'support/cluster/programs.ts': describePathIn('KUBERNETES_BIN'),
   });
   return (files) => {

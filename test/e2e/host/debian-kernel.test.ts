@@ -11,12 +11,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { fileURLToPath } from 'node:url';
-import { provideTree, treeScript } from '../../support/lab/machine.ts';
+import { provideTree, treePath, treeScript } from '../../support/lab/machine.ts';
 import { requireRealRoot, requireTool } from '../../support/requirements.ts';
 import { run } from '../../support/shell.ts';
-import { TOOL_CACHE } from '../../support/tool-cache.ts';
 
-const KERNEL = `${TOOL_CACHE}/debian-kernel`;
 const TEST_FILE = fileURLToPath(new URL('offload-guard.test.ts', import.meta.url));
 const TIMEOUT_MS = 18 * 60_000;
 
@@ -40,6 +38,7 @@ exec /busybox switch_root /host /bin/sh \\$script
 END
 chmod +x init
 find . | busybox cpio -o -H newc > ../initrd`);
+const KERNEL = treePath('debian-kernel', MAKE_KERNEL);
 
 const INIT = `
 export HOME=/root PATH=${process.env['PATH']} TMPDIR=/dev/shm

@@ -12,13 +12,11 @@ import { text } from 'node:stream/consumers';
 import type { TestContext } from 'node:test';
 import { errorText } from '../../../lib/core/errors.ts';
 import { type RunResult, runOk } from '../shell.ts';
-import { TOOL_CACHE } from '../tool-cache.ts';
 import { waitFor } from '../wait.ts';
-import { provideTree, treeScript } from './machine.ts';
+import { provideTree, treePath, treeScript } from './machine.ts';
 
 const ARM64_ADDRESS = '192.0.2.64';
 const SHELL_PORT = 23;
-const IMAGE = `${TOOL_CACHE}/trixie-arm64`;
 /** systemd, the package's declared dependencies, and two programs that generate traffic. */
 const PACKAGES = 'systemd-sysv,udev,iproute2,nftables,iputils-ping,socat,libatomic1';
 const BOOT_DEADLINE_MS = 300_000;
@@ -65,6 +63,7 @@ cp "$root"/boot/vmlinuz-* "$TREE.new/kernel"
 cp "$root"/boot/initrd.img-* "$TREE.new/initrd"
 mkfs.ext4 -q -d "$root" "$TREE.new/disk" 3G >&2
 rm -rf "$root"`);
+const IMAGE = treePath('trixie-arm64', MAKE_IMAGE);
 
 /** Builds the disk image unless it is cached. Returns an error message, or null on success. */
 export const provideArm64Image = (): Promise<string | null> => provideTree(IMAGE, MAKE_IMAGE);

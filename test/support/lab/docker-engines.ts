@@ -8,6 +8,8 @@ import { runSync } from '../shell.ts';
 /** `system` is the installed engine, and `26` is Debian 13's. The others are the current release. */
 export const ENGINE_NAMES = ['system', '26', '29', '29-nftables'] as const;
 export type EngineName = (typeof ENGINE_NAMES)[number];
+/** The engine for the stages that `npm run verify` adds to CI, which has no time to build it. */
+export const CURRENT_DOCKER: EngineName = '29';
 
 /** The version of Moby's Go module that is Docker 29.5. */
 const MOBY_VERSION = 'v2.0.0-beta.15';

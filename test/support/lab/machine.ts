@@ -2,7 +2,9 @@
  * Boots a Debian system with its own systemd in a systemd-nspawn container. The root file system is
  * built once with debootstrap and cached, and each test's changes are discarded.
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process';
+import { hash } from 'node:crypto';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmdirSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -20,9 +22,6 @@ import { CRASH_LOG_PATTERN, reportCrash } from './crashes.ts';
 
 /** The Debian release that the machines run: `trixie` (Debian 13) or `bookworm` (Debian 12). */
 const RELEASE = process.env['DEBIAN_RELEASE'] ?? 'trixie';
-const TREE = `${TOOL_CACHE}/${RELEASE}-host`;
-/** A copy of TREE with the additions of a cloud image. */
-const CLOUD_TREE = `${TOOL_CACHE}/${RELEASE}-cloud`;
 const CLOUD_PACKAGES = 'cloud-init openssh-server python3-apt sudo';
 const PACKAGES =
   'systemd,systemd-sysv,dbus,iproute2,iputils-ping,nftables,util-linux,procps,libatomic1';
@@ -55,6 +54,10 @@ export DEBIAN_FRONTEND=noninteractive
 ${steps}
 mv "$TREE.new" "$TREE"`;
 
+/** Returns the cached tree's path. A changed script thus never reuses an old tree. */
+export const treePath = (name: string, script: string): string =>
+  `${TOOL_CACHE}/${name}-${hash('sha256', script).slice(0, 8)}`;
+
 const CLEAN_UP = `
 rm -f "$TREE.new/etc/resolv.conf"; echo nameserver 192.0.2.254 > "$TREE.new/etc/resolv.conf"
 rm -rf "$TREE.new"/var/cache/apt/archives/*.deb`;
@@ -64,6 +67,7 @@ debootstrap --variant=minbase --include=${PACKAGES} ${RELEASE} "$TREE.new" "$@" 
 chroot "$TREE.new" apt-get install -qy --no-install-recommends ${DOWNLOADS} ${SERVICES} >&2
 systemctl --root="$TREE.new" disable ufw firewalld containerd docker.service docker.socket systemd-resolved >&2
 ${CLEAN_UP}`);
+const TREE = treePath(`${RELEASE}-host`, MAKE_TREE);
 
 const MAKE_CLOUD_TREE = treeScript(`
 cp --archive ${TREE} "$TREE.new"
@@ -71,6 +75,8 @@ cp /etc/resolv.conf "$TREE.new/etc/resolv.conf"
 chroot "$TREE.new" apt-get update >&2
 chroot "$TREE.new" apt-get install -qy --no-install-recommends ${CLOUD_PACKAGES} >&2
 ${CLEAN_UP}`);
+/** A copy of TREE with the additions of a cloud image. */
+const CLOUD_TREE = treePath(`${RELEASE}-cloud`, MAKE_CLOUD_TREE);
 
 /** Builds a root file system unless it is cached. Returns an error message, or null on success. */
 export async function provideTree(tree: string, script: string): Promise<string | null> {

@@ -1,3 +1,4 @@
+/** Tests the builders of large objects against the built-in ones. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { mergeDictionaries, toDictionary } from '../../../../lib/core/dictionary.ts';
