@@ -7,7 +7,16 @@
  * Git; see README.md in this directory.
  */
 import { spawnSync } from 'node:child_process';
-import { accessSync, constants, cpSync, existsSync, statSync, symlinkSync } from 'node:fs';
+import {
+  accessSync,
+  constants,
+  cpSync,
+  existsSync,
+  renameSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+} from 'node:fs';
 import { homedir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath, pathToFileURL } from 'node:url';
@@ -40,10 +49,15 @@ function copyToCache(root) {
   const skipped = ['node_modules', 'dist'].map((name) => join(root, name));
   // npm installs the dependencies either inside the package or next to it.
   const modules = join(fileURLToPath(import.meta.resolve('esbuild/package.json')), '../..');
+  const staging = `${copy}.${process.pid}`;
   try {
-    cpSync(root, copy, { recursive: true, filter: (path) => !skipped.includes(path) });
-    symlinkSync(modules, join(copy, 'node_modules'));
+    cpSync(root, staging, { recursive: true, filter: (path) => !skipped.includes(path) });
+    symlinkSync(modules, join(staging, 'node_modules'));
+    renameSync(staging, copy);
   } catch (error) {
+    rmSync(staging, { recursive: true, force: true });
+    // Another command may have made the copy at the same time.
+    if (existsSync(join(copy, 'node_modules'))) return copy;
     fail(`Weave Net is not built yet: ${error}. Run this command once as the owner of ${root}.`);
   }
   return copy;
