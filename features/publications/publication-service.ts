@@ -33,6 +33,7 @@ import { compileGuardTable } from './port-guard.ts';
 import type { Ports, Publication, PublicationEnd } from './publication.ts';
 import type { PublicationList } from './publication-list.ts';
 import { compileHostRouting, readExitState } from './reply-routes.ts';
+import { ServerPorts } from './server-ports.ts';
 import { buildServerChains, compileBootProtection } from './server-rules.ts';
 import { buildTargetChains, buildTargetSets } from './target-rules.ts';
 import { WorkloadRouter } from './workload-router.ts';
@@ -65,8 +66,9 @@ export class PublicationService {
   readonly #plan: ReconciledPlan<Plan>;
   /** The ports that the previous run served. */
   readonly #formerPorts: readonly Ports[];
+  readonly #serverPorts: ServerPorts;
   readonly #incoming = derive(() => this.#listByEnd('target'));
-  readonly #outgoing = derive(() => this.#listByEnd('server'));
+  readonly #outgoing = derive(() => this.#serverPorts.listUsable());
   readonly #families = derive(() =>
     (this.#context.hostDeps.hasIpv6 ? FAMILIES : ([4] as const)).map((it) => this.#planFamily(it)),
   );
@@ -83,6 +85,10 @@ export class PublicationService {
     const { host, hostDeps, facts, sleeve, scope } = context;
     this.#context = context;
     this.#publications = publications;
+    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
+    this.#formerPorts = listServedPorts(counters.keys());
+    const published = derive(() => this.#listByEnd('server'));
+    this.#serverPorts = new ServerPorts(context, published, this.#formerPorts);
     this.addresses = new EndAddresses(context, publications);
     this.hostListeners = new HostListeners(context, this.hostPorts);
     this.ipv6Forwarding = new Ipv6Forwarding(context);
@@ -91,8 +97,6 @@ export class PublicationService {
       derive(() => (this.#awaitsAddresses.value ? null : this.#families.value), Object.is),
       this.listIncoming().some(({ target }) => target.workload !== undefined),
     );
-    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
-    this.#formerPorts = listServedPorts(counters.keys());
     this.#plan = host.reconciler.add<Plan>(scope, {
       name: 'publications',
       what: 'the published ports',

@@ -5,6 +5,8 @@
  *   host3 ───┴── carrier-grade NAT ── host2, the home and admin
  */
 import assert from 'node:assert/strict';
+import { createServer } from 'node:net';
+import { withNetns } from '../../../lib/sys/netns.ts';
 import { e2e } from '../../support/e2e.ts';
 import { waitNoProblems } from '../../support/lab/compose-hosts.ts';
 import { Internet } from '../../support/lab/sites.ts';
@@ -17,7 +19,7 @@ const OLD_ADDRESS = '198.51.100.1';
 
 e2e("a new server takes over a dead one's grants, routes and published port", [], async (lab) => {
   const internet = new Internet(lab);
-  const cloud = internet.addSite('cloud', { openPorts: [25] });
+  const cloud = internet.addSite('cloud', { openPorts: [22, 25] });
   const site = internet.addSite('cgnat');
   const spare = internet.addPublicHost();
   const visitor = new NamespaceSockets(lab, internet.addPublicHost().netns);
@@ -33,8 +35,11 @@ e2e("a new server takes over a dead one's grants, routes and published port", []
     ]);
   await home.ok('weave launch');
   await join(server, OLD_ADDRESS, await home.ok('weave join-token --grant web'));
-  new NamespaceSockets(lab, site.host.netns, [25]);
+  new NamespaceSockets(lab, site.host.netns, [25, 2222]);
+  const ssh = createServer((socket) => socket.on('error', () => {}).end()).unref();
+  withNetns(`/run/netns/${spare.netns}`, () => ssh.listen(22));
   await home.ok('weave grant host1 db && weave publish host1:25 host2:25');
+  await home.ok('weave publish host1:22 host2:2222');
   await server.ok('ip link add lan up type bridge && ip address add 172.20.0.1/24 dev lan');
   await server.ok('weave route add 172.20.0.0/24');
   await home.ok('weave route approve 172.20.0.0/24 host1');
@@ -46,6 +51,7 @@ e2e("a new server takes over a dead one's grants, routes and published port", []
   assert.deepEqual(invitation.match(/(?<=^ {2})\S.*/gm), [
     'grant db for host1',
     'grant web for host1',
+    'publication host1:22/tcp to host2:2222',
     'publication host1:25/tcp to host2:25',
     'route 172.20.0.0/24 via host1',
   ]);
@@ -53,6 +59,21 @@ e2e("a new server takes over a dead one's grants, routes and published port", []
   await join(heir, spare.address, invitation);
 
   await waitFor('the published port', SOON_MS, () => visitor.reaches(spare.address, 25));
+  // The new server's own SSH keeps its clients, and the port stays its own across a restart.
+  const isForwarded = async () => /dport 22 /.test(await heir.ok('nft list ruleset'));
+  const fault = /host1:22\/tcp is not forwarded, .*'(weave publish --remove \S+)'/;
+  const [, remedy = ''] = fault.exec(await heir.ok('weave status || true')) ?? assert.fail();
+  assert.ok(await visitor.reaches(spare.address, 22));
+  assert.equal(await isForwarded(), false);
+  ssh.close();
+  await heir.ok('weave stop && weave launch');
+  await waitFor('the fault', SOON_MS, async () =>
+    fault.test(await heir.ok('weave status || true')),
+  );
+  assert.equal(await isForwarded(), false);
+  await home.ok(`${remedy} && weave publish host1:22 host2:2222`);
+  assert.equal(await isForwarded(), true);
+  assert.ok(await visitor.reaches(spare.address, 22));
   assert.match(await heir.ok('weave status members'), /\(host1\).*may run db web/);
   await heir.ok('ip link add lan up type bridge && ip address add 172.20.0.1/24 dev lan');
   await heir.ok('weave route add 172.20.0.0/24');
