@@ -54,6 +54,7 @@ export function addHostNetwork<Context extends BaseContext<HostConfig, StoredHos
   const hostDeps = createHostDeps({ ...config, engines, ipv6Range }, env);
   const localPeer = choosePeerName(readBridgeMac(config.bridge, hostDeps));
   const host = new HostNetwork({ ...hostDeps, config, store, localPeer }, context.scope);
+  context.scope.add('offload guard', () => hostDeps.offloadGuard.close());
   context.scope.add('host network', () => host.stop());
   context.register({
     routes: createFirewallProbeRoutes(host),

@@ -40,6 +40,7 @@ import { readSystemIds } from './peers/system-ids.ts';
 import { ConfigReloader } from './process/config-reloader.ts';
 import { createLogger } from './process/create-logger.ts';
 import { describeStartFailure } from './process/describe-start-failure.ts';
+import { ErrorRecovery } from './process/error-recovery.ts';
 import { ExitReasonRecorder } from './process/exit-reason-recorder.ts';
 import { applyMemorySettings, releaseStartupMemory } from './process/memory-settings.ts';
 import { handleSignals } from './process/signals.ts';
@@ -105,6 +106,8 @@ class Daemon {
   /** The Kubernetes integration, or null if this host is not known to be a cluster node. */
   #node: KubernetesNode | null = null;
   #router: Router | null = null;
+  /** Null until the first router is ready. Before that, an uncaught error ends the process. */
+  #recovery: ErrorRecovery | null = null;
   #isHandingOver = false;
 
   /** @param first The configuration without the settings that come from a Kubernetes cluster. */
@@ -141,7 +144,8 @@ class Daemon {
     raiseControlThreadPriority(log);
     handleSignals(
       log,
-      (fault) => this.#shutDown(fault),
+      () => this.#shutDown(null),
+      (fault) => (this.#recovery ? this.#recovery.handleError(fault) : this.#shutDown(fault)),
       async () => await this.#node?.waitForReplacement(),
     );
     const { router, reloader } = await this.#startRouter().catch((error) =>
@@ -223,6 +227,13 @@ class Daemon {
     });
     router.on('handOver', () => this.#handOver(router).catch((error) => this.#failToStart(error)));
     await router.start();
+    const giveUp = (fault: string): void => {
+      // A restart that a shutdown has interrupted is not a failure.
+      if (this.#scope.isStopping) return;
+      log.error('stopping the router, because it could not be restarted', { error: fault });
+      this.#shutDown(fault);
+    };
+    this.#recovery = new ErrorRecovery({ ...env, router, giveUp });
     log.info('ready');
     this.#exitReason.recordRunning();
     return { router, reloader };

@@ -151,6 +151,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
 
   // 6. Serve the routes that have been registered.
   const parts = { dataPlane, enforcement, gateway, publications, docker, policies };
+  const prepareHandOver = (mayLinger: boolean): void => beginHandOver(context, parts, mayLinger);
   context.register({ routes: createStopRoutes(context, parts, lifecycle) });
   await api.start(context.features.flatMap(({ routes = [] }) => routes));
   peers.saveNameAndTargets();
@@ -172,7 +173,7 @@ export async function startInstance(base: RouterContext, lifecycle: Lifecycle) {
   lifecycle.throwIfAborted();
   const { exit } = base;
   kubernetes?.start(context, { cni, cluster, reporter, peerCommands, exit });
-  return { context, dataPlane, systemd };
+  return { context, dataPlane, systemd, prepareHandOver };
 }
 
 type Started<Start extends (...args: never[]) => unknown> = Awaited<ReturnType<Start>>;
@@ -184,6 +185,22 @@ interface StoppedParts {
   readonly publications: Started<typeof startPublications>;
   readonly docker: Started<typeof startDocker>;
   readonly policies: Started<typeof createNetworkPolicies>;
+}
+
+/** Makes the next stop leave the host to a successor, and forward until that is ready if it may. */
+function beginHandOver(
+  { config, linger, host }: RouterContext & HostContext,
+  { dataPlane, docker }: Pick<StoppedParts, 'dataPlane' | 'docker'>,
+  mayLinger: boolean,
+): void {
+  if (config.socketPath !== null) {
+    linger.beginHandOver({
+      controlSocketPath: config.socketPath,
+      keepsForwarding: mayLinger && dataPlane.kernelForwarding.transport === null,
+      removeFlushGuard: host.reconciler.flushGuard.freeze(),
+    });
+  }
+  docker?.resolvers.prepareHandOver();
 }
 
 /** Serves the requests that end an instance, each of which has steps before `scope` stops. */
@@ -219,14 +236,7 @@ function createStopRoutes(
       context.exit(null);
     },
     handOver: (mayLinger) => {
-      if (config.socketPath !== null) {
-        context.linger.beginHandOver({
-          controlSocketPath: config.socketPath,
-          keepsForwarding: mayLinger && dataPlane.kernelForwarding.transport === null,
-          removeFlushGuard: host.reconciler.flushGuard.freeze(),
-        });
-      }
-      docker?.resolvers.prepareHandOver();
+      beginHandOver(context, { dataPlane, docker }, mayLinger);
       lifecycle.handOver();
     },
     describeSettings: lifecycle.describeSettings,

@@ -44,6 +44,12 @@ interface RouterEvents {
 /** A change of identity, and the context of the instance that needs it. */
 type PendingChange = IdentityChange & { readonly previous: HostContext };
 
+/** The problems of the stores and of background work end when a successor replaces them. */
+function createEnv({ env }: RouterProcess): Env {
+  const health = env.health.createChild();
+  return { ...env, health, scheduler: new Scheduler(health) };
+}
+
 export class Router extends EventEmitter<RouterEvents> {
   readonly #process: RouterProcess;
   readonly #startInstance: typeof startInstance;
@@ -60,7 +66,7 @@ export class Router extends EventEmitter<RouterEvents> {
     super();
     const { config, args, password, passwordFile, isMember } = loaded;
     const { dbPrefix, nickname } = config;
-    const env = { ...process.env, scheduler: new Scheduler(process.env.health) };
+    const env = createEnv(process);
     const isKubernetesNode = config.kubernetes !== null;
     const resetCommand = (): string => formatResetCommand(dbPrefix);
     const membershipStore = new MembershipStore(
@@ -108,6 +114,32 @@ export class Router extends EventEmitter<RouterEvents> {
       await this.#changeIdentity(change);
       await this.start();
     }
+  }
+
+  /** Whether an instance is running, and is not being replaced, reset or stopped. */
+  get isReady(): boolean {
+    return !this.#isStopping && this.#instance?.context.isReady() === true;
+  }
+
+  /**
+   * Stops a ready router as for a take-over, and discards all that it has in memory. Its data plane
+   * keeps forwarding until `start`, which must follow, has a new one.
+   */
+  async retire(): Promise<void> {
+    const { linger, store, membershipStore } = this.#context;
+    this.#instance?.systemd.notifyRestarting();
+    this.#instance?.prepareHandOver(true);
+    this.#instance = null;
+    await Promise.race([this.#stopInstance(), linger.released]);
+    await Promise.all([store.close(), membershipStore.close()]);
+    const env = createEnv(this.#process);
+    this.#context = {
+      ...this.#context,
+      env,
+      store: new StateStore(this.#context.config, env),
+      membershipStore: membershipStore.createSuccessor(env),
+    };
+    this.#updateConfig({ takeOver: false });
   }
 
   /** Call this before `stop` if the router stops because of a fault. */

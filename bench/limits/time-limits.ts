@@ -86,6 +86,11 @@ export const TIME_LIMITS = {
     promise: 'No flood holds the main thread, in CPU time (docs/security.md).',
     files: ['e2e/host/floods', 'e2e/docker/resolver'],
   },
+  'uncaught-error-pause': {
+    limitMs: 1_000,
+    promise: 'Traffic continues after an uncaught error (spec/behaviour/operation.md).',
+    files: ['e2e/router/uncaught-error'],
+  },
   'package-upgrade-pause': {
     limitMs: 5_000,
     promise: 'A TCP stream resumes during a package upgrade (docs/operate.md).',

@@ -131,6 +131,12 @@ export class MembershipStore {
     env.health.watch(() => this.#findOutdatedPassword());
   }
 
+  /** Returns a store with the current settings, and none of this one's memory of the network. */
+  createSuccessor(env: Env): MembershipStore {
+    const current = { password: this.configuredPassword, passwordFile: this.#passwordFile };
+    return new MembershipStore({ ...this.#options, ...current, isMember: this.isEncrypted }, env);
+  }
+
   /** The configured password, or null if there is none. It must never be logged. */
   get configuredPassword(): Uint8Array | null {
     return this.#password?.text ?? null;

@@ -86,6 +86,12 @@ export class BpfOffloadGuard {
     runInsideNetns(this.#host, () => detachProgram(index, 'in', PROGRAM_NAME));
   }
 
+  /** Releases the program. The interfaces stay guarded. */
+  close(): void {
+    this.#program?.close();
+    this.#program = null;
+  }
+
   /** An unguarded interface and the reason, or null if all are guarded. */
   get failure(): string | null {
     return this.#failures.values().find((reason) => reason !== null) ?? null;

@@ -81,6 +81,11 @@ export class RateLimitedLog {
     if (allowed !== null) this.#log.warn(text, { ...fields, ...allowed });
   }
 
+  error(kind: string, text: string, fields: LogFields, nowMs: number): void {
+    const allowed = this.#applyLimit(kind, nowMs);
+    if (allowed !== null) this.#log.error(text, { ...fields, ...allowed });
+  }
+
   /**
    * Applies the rate limit to one message. Returns null if the message must be suppressed.
    * Otherwise, returns extra log fields that report how many earlier messages were suppressed, if

@@ -32,6 +32,17 @@ function identify(pid: number): string | null {
   return fields[0] === 'Z' ? null : `${pid} ${fields[START_TIME_FIELD]}`;
 }
 
+export const CRASH_ADVICE =
+  "report this with the file from 'weave bugreport'; if it recurs after an upgrade, go back";
+
+/** Returns a health check that reports a crash that has just happened. */
+export function watchCrash(reason: string, clock: Pick<Clock, 'nowMs'>): () => Problem | null {
+  const endMs = clock.nowMs() + CRASH_WARNING_MS;
+  const text = `the previous router crashed: ${reason}`;
+  const problem = OPERATION_FAILED.create('router/crash', text, CRASH_ADVICE);
+  return () => (clock.nowMs() < endMs ? problem : null);
+}
+
 export class ExitReasonRecorder {
   readonly #path: string;
   readonly #processIdentity = identify(process.pid) ?? '';
@@ -47,14 +58,7 @@ export class ExitReasonRecorder {
    */
   watchLastCrash(clock: Pick<Clock, 'nowMs'>): () => Problem | null {
     const last = this.#read();
-    if (last?.isCrash !== true) return () => null;
-    const endMs = clock.nowMs() + CRASH_WARNING_MS;
-    const problem = OPERATION_FAILED.create(
-      'router/crash',
-      `the previous router crashed: ${last.reason}`,
-      "report this with the file from 'weave bugreport'; if it recurs after an upgrade, go back",
-    );
-    return () => (clock.nowMs() < endMs ? problem : null);
+    return last?.isCrash === true ? watchCrash(last.reason, clock) : () => null;
   }
 
   /** Marks the exit that follows as a crash. */

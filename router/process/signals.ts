@@ -1,22 +1,23 @@
 /** Installs the daemon's handlers for signals and uncaught errors. */
 import { errorFields, errorText } from '../../lib/core/errors.ts';
-import type { Logger } from '../../lib/core/log.ts';
+import { type Logger, RateLimitedLog } from '../../lib/core/log.ts';
 
 /**
  * Installs the handlers for signals and uncaught errors.
- * @param shutDown Shuts the router down because of a fault, or on request if that is null.
+ * @param handleFault Called with the description of each uncaught error.
  * @param beforeShutdown Called on SIGTERM or SIGINT. The shutdown waits for its promise.
  */
 export function handleSignals(
   log: Logger,
-  shutDown: (fault: string | null) => void,
+  shutDown: () => void,
+  handleFault: (fault: string) => void,
   beforeShutdown: () => Promise<void>,
 ): void {
   for (const signal of ['SIGTERM', 'SIGINT'] as const) {
     process.on(signal, async () => {
       await beforeShutdown();
       log.info('stopping', { signal });
-      shutDown(null);
+      shutDown();
     });
   }
   const describeState = (): void => {
@@ -37,10 +38,17 @@ export function handleSignals(
   // The temporary router of a dry run (see dry-run.ts) has an IPC channel to its parent process.
   // Exit if that channel closes, because the parent has died. A normal router has no such channel.
   process.once('disconnect', () => process.exit(1));
+  // The process outlives an error, and remote input may cause it again and again.
+  const errorLog = new RateLimitedLog({ log });
   const onUncaughtError = (error: unknown): void => {
     const stack = error instanceof Error ? error.stack : undefined;
-    log.error('internal error', { ...errorFields(error), stack });
-    shutDown(`internal error: ${errorText(error)}`);
+    errorLog.error(
+      'uncaught',
+      'internal error',
+      { ...errorFields(error), stack },
+      performance.now(),
+    );
+    handleFault(`internal error: ${errorText(error)}`);
   };
   process.on('uncaughtException', onUncaughtError);
   process.on('unhandledRejection', onUncaughtError);

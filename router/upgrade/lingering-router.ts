@@ -62,6 +62,7 @@ export class Linger {
   readonly #postponedSteps: (() => void | Promise<void>)[] = [];
   #handOver: HandOver | null = null;
   #isAbandoned = false;
+  readonly #released = Promise.withResolvers<void>();
 
   constructor(log: Logger) {
     this.#log = log;
@@ -75,6 +76,11 @@ export class Linger {
   /** Whether this router will keep forwarding frames after it releases the lock on its state. */
   get isEnabled(): boolean {
     return this.#handOver?.keepsForwarding ?? false;
+  }
+
+  /** Resolves once `run` has released the lock on the state. */
+  get released(): Promise<void> {
+    return this.#released.promise;
   }
 
   /** Whether `run` stopped forwarding because the new router process died or never connected. */
@@ -96,10 +102,14 @@ export class Linger {
   }
 
   /**
-   * Calls `releaseLock`, waits until the new router is ready to forward, and then runs the
-   * postponed shutdown steps. If `isHandingOver` is false, this only calls `releaseLock`.
+   * Calls `unlock`, waits until the new router is ready to forward, and then runs the
+   * postponed shutdown steps. If `isHandingOver` is false, this only calls `unlock`.
    */
-  async run(releaseLock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
+  async run(unlock: () => void, limitMs = LINGER_LIMIT_MS): Promise<void> {
+    const releaseLock = (): void => {
+      unlock();
+      this.#released.resolve();
+    };
     if (this.#handOver === null) return releaseLock();
     const path = getLingerSocketPath(this.#handOver.controlSocketPath);
     const successors: Socket[] = [];

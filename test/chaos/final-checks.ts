@@ -1,4 +1,5 @@
 /** Checks for crashes, leaked addresses, idle CPU use and the leftovers of `weave reset`. */
+import { CRASH_LOG_PATTERN } from '../support/lab/crashes.ts';
 import { type Host, isRunning, type Model, members, workloadsOn } from './model.ts';
 import type { Sandbox } from './sandbox.ts';
 import { type Check, type Violation, violation } from './violation.ts';
@@ -64,7 +65,10 @@ export function checkIdleCpu(sandbox: Sandbox, { id }: Host): Check {
   };
 }
 
-/** Finds the routers that should be running but have no process. Other checks see only symptoms. */
+/**
+ * Finds the routers that should be running but have no process, and those that have recovered from
+ * an error. Other checks see only symptoms.
+ */
 export async function findCrashedRouters(sandbox: Sandbox, model: Model): Promise<Violation[]> {
   const found = model.hosts.filter(isRunning).map(async ({ id }) => {
     const { code } = await sandbox.run(`router_pid ${id}`);
@@ -72,7 +76,9 @@ export async function findCrashedRouters(sandbox: Sandbox, model: Model): Promis
     const { output } = await sandbox.run(`tail -n 20 "$LAB/${id}/log/weave.log"`);
     return [violation('router-crashed', id, `the router has exited\n${output}`)];
   });
-  return (await Promise.all(found)).flat();
+  const { output } = await sandbox.run(`grep -asHE '${CRASH_LOG_PATTERN}' "$LAB"/*/log/weave.log`);
+  const logged = output === '' ? [] : [violation('router-crashed', 'the logs', output)];
+  return [...(await Promise.all(found)).flat(), ...logged];
 }
 
 /**

@@ -9,6 +9,7 @@ import { type FileHandle, open } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { errorText } from '../errors.ts';
 import { syncDirectory } from './replace-file.ts';
+import { assertWritesAllowed } from './write-freeze.ts';
 
 const SUM_LENGTH = 16;
 const FLAGS =
@@ -69,6 +70,7 @@ export class JournalFile {
 
   /** Creates a journal that has only its header, replacing any existing file. */
   static async create(path: string, header: object): Promise<JournalFile> {
+    assertWritesAllowed();
     const journal = new JournalFile(await open(path, FLAGS, 0o600));
     try {
       await journal.append(header);
@@ -87,6 +89,7 @@ export class JournalFile {
 
   /** Appends a value, and resolves once it is on disk. */
   async append(value: object): Promise<void> {
+    assertWritesAllowed();
     const json = JSON.stringify(value);
     const sum = chainedChecksum(this.#lastChecksum, json);
     const line = Buffer.from(`${sum} ${json}\n`);

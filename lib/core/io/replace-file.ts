@@ -15,6 +15,7 @@ import {
 import { mkdir, open, rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { errorCode } from '../errors.ts';
+import { assertWritesAllowed } from './write-freeze.ts';
 
 /**
  * Rethrows an fsync error unless fsync is unsupported. Network file systems such as CIFS and 9p may
@@ -46,6 +47,7 @@ export async function replaceFile(
   content: string | Uint8Array | AsyncIterable<Uint8Array>,
   mode = 0o600,
 ): Promise<void> {
+  assertWritesAllowed();
   const directory = dirname(path);
   const temporary = temporaryFor(path);
   await mkdir(directory, { recursive: true, mode: 0o700 });
@@ -74,6 +76,7 @@ export async function syncDirectory(path: string): Promise<void> {
 
 /** Synchronous version of `replaceFile`. */
 export function replaceFileSync(path: string, content: string | Uint8Array, mode = 0o600): void {
+  assertWritesAllowed();
   mkdirSync(dirname(path), { recursive: true, mode: 0o700 });
   writeAndRenameSync(temporaryFor(path), path, content, mode);
 }

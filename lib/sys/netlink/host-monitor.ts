@@ -287,17 +287,22 @@ export class HostMonitor {
     const { routes, tables } = sockets;
     const wake = (): void => tables.wake();
     process.once('exit', wake);
+    let hasFailed = false;
     while (this.#sockets === sockets) {
-      this.#wait = waitReadable([routes.socket, tables.socket], WAIT_MS);
+      // After a failure, the socket may still be readable, so retrying immediately would spin.
+      this.#wait = hasFailed
+        ? delay(RETRY_MS)
+        : waitReadable([routes.socket, tables.socket], WAIT_MS);
       await this.#wait;
       try {
+        if (hasFailed) this.#handleLostEvents();
         this.#readRouteEvents();
         this.dispatchTableChanges();
+        hasFailed = false;
       } catch (error) {
-        if (!(error instanceof SysError)) throw error;
-        // The socket may still be readable, so retrying immediately would spin.
-        await delay(RETRY_MS);
-        this.#handleLostEvents();
+        hasFailed = true;
+        // The monitor outlives a faulty router, so it must not end with that router's error.
+        if (!(error instanceof SysError)) void Promise.reject(error);
       }
     }
     process.off('exit', wake);

@@ -11,6 +11,7 @@ import { join } from 'node:path';
 import { e2e } from '../../support/e2e.ts';
 import { fasterClock } from '../../support/fakes/fast-clock.ts';
 import { KubernetesApi } from '../../support/fakes/kubernetes-api.ts';
+import { INJECTS_ERRORS } from '../../support/lab/crashes.ts';
 import type { Host } from '../../support/lab/host.ts';
 import { ipamSummary } from '../../support/lab/ipam.ts';
 import {
@@ -103,7 +104,7 @@ e2e(
     // An administrator's edits to the CNI configuration are preserved.
     const edited = JSON.stringify({ cniVersion: '1.0.0', name: 'edited', plugins: [] });
     writeFileSync(join(node.root, CONFLIST), edited);
-    const next = node.start({ LABEL: 'next' });
+    const next = node.start({ LABEL: 'next', ...INJECTS_ERRORS });
     await waitFor("the new pod's network to be ready", LIMIT_MS, () => networksIn(next) === 1);
     await waitFor('the old pod to enter standby', LIMIT_MS, () =>
       logOf(old).includes('waiting on standby'),
@@ -119,6 +120,14 @@ e2e(
     const starts = `${logOf(old)}${logOf(next)}`.match(/configuration loaded.*/g) ?? [];
     assert.ok(starts.length >= 4);
     for (const line of starts) assert.match(line, REFUSES_LEGACY);
+
+    // An uncaught error restarts the router, but not its process.
+    const readPid = async () => JSON.parse(await report()).WeaveNet.pid;
+    const pid = await readPid();
+    process.kill(pid, 'SIGWINCH');
+    await waitFor('the restart within the pod', LIMIT_MS, () => networksIn(next) === 2);
+    await waitFor('readiness', LIMIT_MS, () => node.readiness('next') === 'ok');
+    assert.deepEqual([await readPid(), await node.bridgeAddress()], [pid, address]);
 
     // The DaemonSet controller deletes an unready pod before its replacement has started.
     const metadata = { name: 'next', namespace: 'kube-system', deletionTimestamp: 'now' };

@@ -17,6 +17,15 @@ export const CRASH_LOG_PATTERN = [
   'JavaScript heap out of memory',
 ].join('|');
 
+const INJECTED_ERROR = 'an error that a test has injected';
+
+/** The environment of a router in which each SIGWINCH causes an uncaught error. */
+export const INJECTS_ERRORS = {
+  NODE_OPTIONS: `--import=data:text/javascript,${encodeURIComponent(
+    `process.on('SIGWINCH', () => { throw new TypeError('${INJECTED_ERROR}'); });`,
+  )}`,
+};
+
 /** Prints the evidence of a crash, and makes this process fail when it exits. */
 export function reportCrash(evidence: string): void {
   console.error(`${SAFETY_VIOLATION}: a router crashed: ${evidence}`);
@@ -26,7 +35,8 @@ export function reportCrash(evidence: string): void {
 /** Reports the crashes that are logged in these files or directories, which need not exist. */
 export function reportLoggedCrashes(paths: readonly string[]): void {
   if (paths.length === 0) return;
-  const args = ['-rasHE', '--max-count=1', CRASH_LOG_PATTERN, ...paths];
+  const args = ['-rasHE', CRASH_LOG_PATTERN, ...paths];
   const { stdout } = spawnSync('grep', args, { encoding: 'utf8' });
-  if (stdout) reportCrash(stdout);
+  const crash = stdout?.split('\n').find((line) => line !== '' && !line.includes(INJECTED_ERROR));
+  if (crash) reportCrash(crash);
 }
