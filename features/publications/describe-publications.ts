@@ -130,7 +130,9 @@ function explain(
     case 'target-not-applied':
     case 'server-not-applied': {
       const host = finding === 'target-not-applied' ? target : server;
-      const fix = `run 'weave doctor' on ${host}; both hosts need DNS, and an IPv${family} address in the same overlay subnet`;
+      const free =
+        finding === 'server-not-applied' ? 'its own programs must not use the port, and ' : '';
+      const fix = `run 'weave doctor' on ${host}; ${free}both hosts need DNS, and an IPv${family} address in the same overlay subnet`;
       return say(`${host} has not applied it`, fix);
     }
     case 'workload-missing':

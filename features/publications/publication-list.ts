@@ -4,6 +4,7 @@
  */
 
 import { derive } from '../../lib/core/facts.ts';
+import type { PeerName } from '../../lib/core/peer-name.ts';
 import { sh } from '../../lib/core/shell.ts';
 import {
   EnforcedPolicies,
@@ -17,7 +18,19 @@ import type { LocatedPublication } from '../facts.ts';
 import { type ListContext, nameOf } from './context.ts';
 import { findWorkloadAddress, mapHostAddresses } from './end-addresses.ts';
 import { PUBLICATION_FAILED, PUBLICATION_RESTRICTED } from './problems.ts';
-import { formatPorts, type Publication, parseEnds, selectPublications } from './publication.ts';
+import {
+  formatPorts,
+  type Ports,
+  type Publication,
+  parseEnds,
+  selectPublications,
+} from './publication.ts';
+
+export const listServerPorts = (entries: readonly SavedPolicy[], host: PeerName): Ports[] =>
+  entries.filter(isEnforcedPolicy).flatMap(({ text }) => {
+    const server = parseEnds(text)?.server;
+    return server?.host === host ? server.ports : [];
+  });
 
 export class PublicationList {
   readonly #context: ListContext;
@@ -56,6 +69,12 @@ export class PublicationList {
           : findWorkloadAddress(this.#context, each.target);
       return { ...each, address };
     });
+  }
+
+  /** Lists a server's ports, including those of the entries that lack a member's key for now. */
+  listPortsOf(host: PeerName): Ports[] {
+    this.#policies.update();
+    return listServerPorts(this.#policies.entries, host);
   }
 
   /** Returns the entries that lack a valid signature, whether or not they are still enforced. */

@@ -68,7 +68,11 @@ export class PublicationService {
   readonly #formerPorts: readonly Ports[];
   readonly #serverPorts: ServerPorts;
   readonly #incoming = derive(() => this.#listByEnd('target'));
-  readonly #outgoing = derive(() => this.#serverPorts.listUsable());
+  readonly #outgoing = derive(() =>
+    this.#listByEnd('server').filter(
+      ({ server }) => !this.#serverPorts.isUsedByProgram(server.ports),
+    ),
+  );
   readonly #families = derive(() =>
     (this.#context.hostDeps.hasIpv6 ? FAMILIES : ([4] as const)).map((it) => this.#planFamily(it)),
   );
@@ -85,10 +89,7 @@ export class PublicationService {
     const { host, hostDeps, facts, sleeve, scope } = context;
     this.#context = context;
     this.#publications = publications;
-    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
-    this.#formerPorts = listServedPorts(counters.keys());
-    const published = derive(() => this.#listByEnd('server'));
-    this.#serverPorts = new ServerPorts(context, published, this.#formerPorts);
+    this.#serverPorts = new ServerPorts(context, publications);
     this.addresses = new EndAddresses(context, publications);
     this.hostListeners = new HostListeners(context, this.hostPorts);
     this.ipv6Forwarding = new Ipv6Forwarding(context);
@@ -97,6 +98,8 @@ export class PublicationService {
       derive(() => (this.#awaitsAddresses.value ? null : this.#families.value), Object.is),
       this.listIncoming().some(({ target }) => target.workload !== undefined),
     );
+    const counters = hostDeps.nft.readCounters(hostDeps.netns.host, TABLE_OF[4]);
+    this.#formerPorts = listServedPorts(counters.keys());
     this.#plan = host.reconciler.add<Plan>(scope, {
       name: 'publications',
       what: 'the published ports',

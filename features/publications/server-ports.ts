@@ -5,71 +5,65 @@
  * Each port is decided once. A program that starts later cannot take a published port, and one that
  * restarts does not lose its own.
  */
-import { type Fact, Memory } from '../../lib/core/facts.ts';
+import { isDeepStrictEqual } from 'node:util';
+import { Memory } from '../../lib/core/facts.ts';
 import { isLoopbackIp } from '../../lib/core/ip.ts';
 import type { Problem } from '../../lib/core/problem.ts';
 import { sh } from '../../lib/core/shell.ts';
 import { type MemberContext, nameOf } from './context.ts';
 import { readListeners } from './listeners.ts';
 import { PUBLICATION_FAILED } from './problems.ts';
-import { formatPorts, type Ports, type Publication } from './publication.ts';
+import { formatPorts, type Ports } from './publication.ts';
+import { listServerPorts, type PublicationList } from './publication-list.ts';
 import type { PublicationsState } from './state.ts';
 
-export class ServerPorts {
-  readonly #context: MemberContext;
-  readonly #published: Fact<readonly Publication[]>;
-  readonly #holders: Memory<PublicationsState['serverPorts']>;
+type Holders = NonNullable<PublicationsState['serverPorts']>;
 
-  /**
-   * @param published The publications whose server is this host.
-   * @param forwarded The ports that the kernel forwards already.
-   */
-  constructor(
-    context: MemberContext,
-    published: Fact<readonly Publication[]>,
-    forwarded: readonly Ports[],
-  ) {
-    const { store, env, scope, hostDeps } = context;
-    this.#context = context;
-    this.#published = published;
-    const isUsed = (ports: Ports): boolean =>
-      !forwarded.map(formatPorts).includes(formatPorts(ports)) &&
-      readListeners(hostDeps.netns.host, [ports]).some(({ address }) => !isLoopbackIp(address));
-    this.#holders = new Memory(store.state.serverPorts, (before) =>
-      Object.fromEntries(
-        published.value.map(({ server: { ports } }) => {
-          const key = formatPorts(ports);
-          return [key, before[key] ?? (isUsed(ports) ? 'program' : 'publication')];
-        }),
+const decideEach = (all: readonly Ports[], decide: (ports: Ports) => Holders[string]): Holders =>
+  Object.fromEntries(all.map((ports) => [formatPorts(ports), decide(ports)]));
+
+export class ServerPorts {
+  readonly #holders: Memory<Holders>;
+
+  /** Create this before the list is read, which saves the publications that are new. */
+  constructor(context: MemberContext, publications: PublicationList) {
+    const { store, env, scope, hostDeps, localPeer } = context;
+    // A state without decisions has forwarded all of its publications.
+    const saved =
+      store.state.serverPorts ??
+      decideEach(listServerPorts(store.state.publications.entries, localPeer), () => 'publication');
+    if (store.state.serverPorts === null) store.update({ serverPorts: saved });
+    const findHolder = (ports: Ports): Holders[string] =>
+      readListeners(hostDeps.netns.host, [ports]).some(({ address }) => !isLoopbackIp(address))
+        ? 'program'
+        : 'publication';
+    this.#holders = new Memory(saved, (before) =>
+      decideEach(
+        publications.listPortsOf(localPeer),
+        (ports) => before[formatPorts(ports)] ?? findHolder(ports),
       ),
     );
     const follower = env.scheduler.follow("the server's ports", () => {
       const before = this.#holders.kept;
-      if (this.#holders.keep() !== before) store.update({ serverPorts: this.#holders.kept });
+      if (!isDeepStrictEqual(this.#holders.keep(), before))
+        store.update({ serverPorts: this.#holders.kept });
     });
     scope.add('server ports', () => follower.stop());
-    env.health.watch(() => this.#listProblems());
+    env.health.watch(() =>
+      Object.entries(this.#holders.value).flatMap(([ports, holder]) =>
+        holder === 'program' ? describeUsedPort(`${nameOf(context, localPeer)}:${ports}`) : [],
+      ),
+    );
   }
 
-  /** Lists the publications that this host may forward. */
-  listUsable(): Publication[] {
-    return this.#published.value.filter((each) => !this.#isUsedByProgram(each));
-  }
-
-  #isUsedByProgram({ server }: Publication): boolean {
-    return this.#holders.value[formatPorts(server.ports)] === 'program';
-  }
-
-  #listProblems(): Problem[] {
-    return this.#published.value
-      .filter((each) => this.#isUsedByProgram(each))
-      .map(({ server }) => {
-        const from = `${nameOf(this.#context, server.host)}:${formatPorts(server.ports)}`;
-        return PUBLICATION_FAILED.create(
-          `publications/use of ${from}`,
-          `${from} is not forwarded, because a program of this host had that port first`,
-          sh`on an admin, run 'weave publish --remove ${from}'; to publish it again, move that program to another port`,
-        );
-      });
+  isUsedByProgram(ports: Ports): boolean {
+    return this.#holders.value[formatPorts(ports)] === 'program';
   }
 }
+
+const describeUsedPort = (from: string): Problem =>
+  PUBLICATION_FAILED.create(
+    `publications/use of ${from}`,
+    `${from} is not forwarded, because a program of this host had that port first`,
+    sh`on an admin, run 'weave publish --remove ${from}'; to publish it again, move that program to another port`,
+  );

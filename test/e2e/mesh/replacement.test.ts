@@ -71,6 +71,7 @@ e2e("a new server takes over a dead one's grants, routes and published port", []
     fault.test(await heir.ok('weave status || true')),
   );
   assert.equal(await isForwarded(), false);
+  await waitFor('the connection', SOON_MS, () => visitor.reaches(spare.address, 25));
   await home.ok(`${remedy} && weave publish host1:22 host2:2222`);
   assert.equal(await isForwarded(), true);
   assert.ok(await visitor.reaches(spare.address, 22));

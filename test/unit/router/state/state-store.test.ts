@@ -47,7 +47,7 @@ test('the state store starts empty and restores saved state when reopened', asyn
     protectedTargets: [],
     publications: { caKey: null, entries: [] },
     ipv6Forwarding: null,
-    serverPorts: {},
+    serverPorts: null,
     routeApprovals: { caKey: null, entries: [] },
     signedRules: { caKey: null, entries: [] },
     ruleNames: {
