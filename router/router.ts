@@ -10,7 +10,9 @@ import { EventQueue } from '../lib/api/event-queue.ts';
 import type { RunningSettings } from '../lib/api/settings-endpoint.ts';
 import type { Env } from '../lib/core/env.ts';
 import { errorText, WeaveError } from '../lib/core/errors.ts';
+import { forgetUnfinishedRequests } from '../lib/core/io/commit-barrier.ts';
 import { Scheduler } from '../lib/core/io/scheduler.ts';
+import { areWritesFrozen, assertWritesAllowed } from '../lib/core/io/write-freeze.ts';
 import { Scope } from '../lib/core/scope.ts';
 import type { RouterContext } from './context.ts';
 import type { LoadedConfig, RouterConfig } from './options/router-config.ts';
@@ -132,6 +134,7 @@ export class Router extends EventEmitter<RouterEvents> {
     this.#instance = null;
     await Promise.race([this.#stopInstance(), linger.released]);
     await Promise.all([store.close(), membershipStore.close()]);
+    forgetUnfinishedRequests();
     const env = createEnv(this.#process);
     this.#context = {
       ...this.#context,
@@ -265,6 +268,8 @@ export class Router extends EventEmitter<RouterEvents> {
    * the restart instead.
    */
   #handleIdentityChange(change: PendingChange): void {
+    // A faulty router must not discard its identity. Its successor meets the same cause.
+    if (areWritesFrozen()) return;
     this.#identityChange ??= change;
     if (this.#instance === null) return;
     this.#instance.systemd.notifyRestarting();
@@ -284,6 +289,7 @@ export class Router extends EventEmitter<RouterEvents> {
    */
   async #changeIdentity(change: PendingChange): Promise<void> {
     await this.#stopInstance();
+    assertWritesAllowed();
     const { config, env } = this.#context;
     const { localPeer: previousName, host } = change.previous;
     if (change.type === 'name-lost' || (change.type === 'joined' && change.isRenamed)) {

@@ -7,6 +7,7 @@
 
 import { errorText } from '../../lib/core/errors.ts';
 import { createFactMap } from '../../lib/core/facts.ts';
+import { assertWritesAllowed } from '../../lib/core/io/write-freeze.ts';
 import { OPERATION_FAILED } from '../../lib/core/problems.ts';
 import type { DockerContext } from './context.ts';
 import type { PendingContainerReconnect } from './state.ts';
@@ -57,6 +58,7 @@ export class ContainerReconnector {
   async start(plan: PendingContainerReconnect, between: () => Promise<void>): Promise<void> {
     const { engines, env } = this.#context;
     const { id } = plan.container;
+    assertWritesAllowed();
     const reconnection = { ...plan, watchUntilMs: env.clock.wallMs() + LATE_DISCONNECT_MS };
     this.#pendingReconnects.set(reconnection, null);
     this.#reconnectsInProgress.add(id);

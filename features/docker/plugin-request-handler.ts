@@ -13,6 +13,7 @@ import {
   sendResponse,
 } from '../../lib/core/http/io/http-routes.ts';
 import type { RequestListener } from '../../lib/core/io/http-listener.ts';
+import { assertWritesAllowed } from '../../lib/core/io/write-freeze.ts';
 import type { DockerContext } from './context.ts';
 import type { IpamDriver } from './ipam-driver.ts';
 import type { NetworkDriver } from './network-driver.ts';
@@ -114,9 +115,10 @@ function networkRoutes(
       Options,
     })),
     '/NetworkDriver.FreeNetwork': () => ({}),
-    '/NetworkDriver.CreateEndpoint': handler(createEndpoint, (request) =>
-      network.createEndpoint(request, request.Interface),
-    ),
+    '/NetworkDriver.CreateEndpoint': handler(createEndpoint, (request) => {
+      assertWritesAllowed();
+      return network.createEndpoint(request, request.Interface);
+    }),
     '/NetworkDriver.Join': handler(join, async (request) => ({
       Err: '',
       ...(await network.join(request, request.SandboxKey, request.Options?.[PORT_MAP] ?? [])),
@@ -152,10 +154,11 @@ function ipamRoutes(ipam: IpamDriver): Record<string, Handler> {
     '/IpamDriver.ReleasePool': handler(z.object({ PoolID: text }), ({ PoolID }) =>
       ipam.releasePool(PoolID),
     ),
-    '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => ({
-      Address: await ipam.requestAddress(request),
-      Data: {},
-    })),
+    '/IpamDriver.RequestAddress': handler(requestAddress, async (request) => {
+      // A reserved address is given out again without a write by the allocator.
+      assertWritesAllowed();
+      return { Address: await ipam.requestAddress(request), Data: {} };
+    }),
     '/IpamDriver.ReleaseAddress': handler(address, (request) => ipam.releaseAddress(request)),
   };
 }

@@ -23,6 +23,7 @@ import {
   sendText,
 } from '../../lib/core/http/io/route-helpers.ts';
 import { runAndCommit } from '../../lib/core/io/commit-barrier.ts';
+import { assertWritesAllowed } from '../../lib/core/io/write-freeze.ts';
 import { MAX_NESTING_DEPTH } from '../../lib/core/limits.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import { isNestedDeeperThan } from '../../lib/core/untrusted-text.ts';
@@ -108,6 +109,7 @@ function withChecks(route: Route, pending: BlockingRequestLimiter): HttpRoute {
       const run = async () => await handle(request, reply);
       const runLimited = mayBlock ? () => pending.run(run) : run;
       if (skipsBarrier) return runLimited();
+      assertWritesAllowed();
       const { body } = request;
       const content = body instanceof URLSearchParams ? body : JSON.stringify(body);
       const key = `${method} ${reply.req.url} ${content}`;

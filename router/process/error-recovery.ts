@@ -15,6 +15,8 @@ import { CRASH_ADVICE, watchCrash } from './exit-reason-recorder.ts';
 const MIN_INTERVAL_MS = 60_000;
 /** The damage may keep the faulty router from stopping. */
 const RETIRE_LIMIT_MS = 10_000;
+/** A start or a reset may wait for a write that the next error has frozen. */
+const READY_LIMIT_MS = 60_000;
 /** How often a router that is starting or handing over is looked at. */
 const POLL_MS = 500;
 
@@ -63,7 +65,10 @@ export class ErrorRecovery {
   async #recover(fault: string): Promise<void> {
     const { router, clock, log, giveUp } = this.#deps;
     await delay(Math.max(0, this.#notBeforeMs - clock.nowMs()));
-    while (!router.isReady) await delay(POLL_MS);
+    {
+      using _limit = setTimeout(() => giveUp(fault), READY_LIMIT_MS);
+      while (!router.isReady) await delay(POLL_MS);
+    }
     this.#notBeforeMs = clock.nowMs() + MIN_INTERVAL_MS;
     log.info('restarting the router from its saved state, while it keeps forwarding');
     {
@@ -73,6 +78,7 @@ export class ErrorRecovery {
     thawWrites();
     this.#fault = null;
     this.#findLastCrash = watchCrash(fault, clock);
+    using _limit = setTimeout(() => giveUp(fault), READY_LIMIT_MS);
     await router.start();
     log.info('ready');
   }

@@ -40,7 +40,9 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
     skipsBarrier: true,
     handle: async (_request, reply) => sendJson(reply, await lifecycle.reset()),
   },
-  createPostRoute(SETTINGS_ENDPOINT, z.strictObject({}), () => lifecycle.describeSettings()),
+  createPostRoute(SETTINGS_ENDPOINT, z.strictObject({}), () => lifecycle.describeSettings(), {
+    skipsBarrier: true,
+  }),
   shutdownRoute(ApiPath.stop, () => lifecycle.stop()),
   shutdownRoute(ApiPath.handOver, (request) =>
     lifecycle.handOver(getParameterValues(request, 'linger').includes('true')),
@@ -54,6 +56,7 @@ export const createLifecycleRoutes = (lifecycle: RouterLifecycleHandlers): Route
 const shutdownRoute = (path: string, shutDown: (request: HttpRequest) => void): Route => ({
   method: 'POST',
   path,
+  skipsBarrier: true,
   handle: async (request, reply) => {
     reply.once('close', () => shutDown(request));
     return sendText(reply, 202, '');

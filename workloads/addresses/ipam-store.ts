@@ -19,6 +19,7 @@ import { errorText, WeaveError } from '../../lib/core/errors.ts';
 import { createBackupHardLink, renameToBackup } from '../../lib/core/io/backup-file.ts';
 import { DurableFile, readStateFile } from '../../lib/core/io/durable-file.ts';
 import type { JournalFile } from '../../lib/core/io/journal-file.ts';
+import { assertWritesAllowed } from '../../lib/core/io/write-freeze.ts';
 import type { Logger } from '../../lib/core/log.ts';
 import { appendIpamChange, createIpamJournal, replayIpamJournal } from './ipam-journal.ts';
 import { type StoredSnapshot, snapshotSchema } from './ipam-schema.ts';
@@ -141,6 +142,8 @@ export class IpamFileStore implements IpamStore {
   }
 
   async #replaceSnapshot(change: IpamStateDelta): Promise<void> {
+    // A refused write must not replace the backup.
+    assertWritesAllowed();
     await this.close();
     const id = randomUUID();
     const previousId = this.#snapshotId;

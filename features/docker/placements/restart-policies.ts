@@ -3,9 +3,11 @@
  * Docker starts, it would start a stopped container whose policy is `always` or `on-failure`.
  * Source: Docker, daemon/daemon.go and restartmanager.go.
  */
+
 import { StateFileName } from '../../../lib/api/host-resource-names.ts';
 import { errorText } from '../../../lib/core/errors.ts';
 import { JournalledFile } from '../../../lib/core/io/journalled-file.ts';
+import { assertWritesAllowed } from '../../../lib/core/io/write-freeze.ts';
 import { silentLogger } from '../../../lib/core/log.ts';
 import { SerialQueue } from '../../../lib/core/promises.ts';
 import { sh } from '../../../lib/core/shell.ts';
@@ -66,6 +68,7 @@ export class RestartPolicies {
         this.#suspended.set(id, { id, name, engine, policy });
         saved.markDirty();
         await saved.flush();
+        assertWritesAllowed();
         await engines.setRestartPolicy(engine, id, NO_RESTART);
       }
     });

@@ -18,6 +18,7 @@ import {
   unwrapGeneratedPassword,
 } from '../../../lib/core/crypto/network-password.ts';
 import { errorText, RequestError } from '../../../lib/core/errors.ts';
+import { assertWritesAllowed } from '../../../lib/core/io/write-freeze.ts';
 import { parsePeerName } from '../../../lib/core/peer-name.ts';
 import { formatProblem, type Problem } from '../../../lib/core/problem.ts';
 import { OPERATION_FAILED } from '../../../lib/core/problems.ts';
@@ -236,6 +237,7 @@ export class PasswordSecretSync {
   ): Promise<void> {
     const { env } = this.#context;
     return this.#queue.run('', async () => {
+      assertWritesAllowed();
       const state = await this.#read().catch((error: unknown) => {
         throw rotationError(`the Secret ${this.secretName} cannot be read: ${errorText(error)}`);
       });

@@ -56,6 +56,9 @@ export function noteChange(target: Committable, version = -Infinity): void {
   }
 }
 
+/** Call this when the state in memory is discarded, with the changes of all failed requests. */
+export const forgetUnfinishedRequests = (): void => unfinished.clear();
+
 /** Runs work that no request has caused, even if one happens to notice it first. */
 export const outsideRequests = <T>(work: () => T): T => currentRequests.run([], work);
 

@@ -61,13 +61,18 @@ e2eOnEitherPath('an uncaught error restarts the router behind its traffic', [], 
 
   // The same error again must wait, and the router is read-only meanwhile.
   h2.router?.kill('SIGWINCH');
-  await waitFor('the fault', 5_000, async () =>
-    /Fault: the router saves no changes until it restarts/.test((await h2.weave('status')).stdout),
-  );
+  const waitForFault = () =>
+    waitFor('the fault', 5_000, async () =>
+      /Fault: the router saves no changes until it restarts/.test(
+        (await h2.weave('status')).stdout,
+      ),
+    );
+  await waitForFault();
   const saved = readState(h2);
   assert.ok(saved.length >= 4, `${saved.map(([name]) => name)}`);
+  const addName = () => h2.weave('dns-add', '10.36.0.250', '-h', 'unsaved.weave.local');
   const [name, attachment] = await Promise.all([
-    h2.weave('dns-add', '10.36.0.250', '-h', 'unsaved.weave.local'),
+    addName(),
     h2.weave('attach', lab.addNetns('refused')),
   ]);
   for (const { code, stderr } of [name, attachment]) {
@@ -85,8 +90,14 @@ e2eOnEitherPath('an uncaught error restarts the router behind its traffic', [], 
       return (await lookUp('db')).includes(db.address) && (await lookUp('unsaved')) === '';
     });
   }
+  assert.equal((await addName()).code, 0);
   assert.deepEqual(denied.answered(), []);
   t.diagnostic(`the longest pause was ${allowed.longestPauseMs()} ms`);
   reportDuration('uncaught-error-pause', allowed.longestPauseMs());
-  assert.equal(await h2.stopRouter(), 0);
+
+  // A faulty router can still be stopped.
+  h2.router?.kill('SIGWINCH');
+  await waitForFault();
+  assert.equal((await h2.api('POST', '/stop')).status, 202);
+  assert.equal(await h2.router?.ended, 0);
 });
