@@ -76,6 +76,8 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
   await x86.ok('ip netns add web; ip netns add other; weave attach --name other other');
   const web = (await x86.ok('weave attach --name web web')).split(/\s/)[0] ?? '';
   await arm.ok('ip netns add db; weave attach --name db db');
+  // The transfers are opened from the worker, to which an admin is closed by default.
+  await x86.ok('weave allow any-worker any-admin');
 
   await t.test('workloads reach each other by name', async () => {
     await waitConnection(/established/);
@@ -101,8 +103,9 @@ async function checkNetwork(t: TestContext, x86: Machine, arm: Arm64Machine): Pr
   }
 
   await t.test('the kernel data path carries a transfer intact', async () => {
+    const launch = 'weave launch --trusted-subnets 192.0.2.0/24';
     for (const machine of [x86, arm])
-      await machine.ok('weave launch --trusted-subnets 192.0.2.0/24');
+      await machine.ok(`${launch} || { journalctl -u weave -n 40 >&2; exit 1; }`);
     await waitConnection(/established +unencrypted +fastdp/);
     await checkTransfer(x86, arm, web);
     const bytes = await arm.ok('cat /sys/class/net/vethwe-vxlan/statistics/tx_bytes');
