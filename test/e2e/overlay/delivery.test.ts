@@ -58,6 +58,8 @@ async function assertDelivers(host: Host): Promise<void> {
 /** Loses traffic in the data plane and in nftables, and asserts that both commands say why. */
 async function assertReportsDrops(host: Host, from: Workload, to: Workload): Promise<void> {
   const { lab } = host;
+  // An address that is still being resolved may be reported as unreachable, which ends `ping -w`.
+  await waitFor('a reply', 5_000, () => from.reaches(to.address));
   // The link's own datagrams have other sizes, so it stays on UDP.
   addFilter(host, 'inet', 'output', 'udp dport 6783 meta length 900-1000 drop');
   const ping = ['ping', '-q', '-s', '850', '-i', '0.01', '-w', '60', to.address];
