@@ -41,7 +41,7 @@ const TABLE_LIMITS: readonly (readonly [path: RegExp, limit: number])[] = [
   [/\.(#revokedNames|denylist|expiredKeys)$/, MAX_EXPIRED_KEYS + 200],
   [/^\.members\.|\.#trustRecords\./, 2 * STORAGE_LIMITS.trustRecords],
   [/\.(#ring|ownedRanges)\./, STORAGE_LIMITS.ringEntries],
-  [/\.#droppedPeerEntries$/, 5_000],
+  [/\.#droppedPeerEntries\.#value$/, 5_000],
   [/\.#reclaimDelaysMs$/, MAX_PEERS],
   [/\.shortIds\./, SHORT_ID_COUNT],
   [/\.#cachedPeers\b/, 2_000],
