@@ -25,7 +25,7 @@ interface PlantedBug {
 
 /** Makes hosts discard records and forget expired keys after two expiries, instead of dozens. */
 const HASTY_DISCARDING: readonly CodePatch[] = [
-  ['network-membership', 'KEPT_EXPIRIES = 32', 'KEPT_EXPIRIES = 1'],
+  ['choose-void-ranges', 'KEPT_EXPIRIES = 32', 'KEPT_EXPIRIES = 1'],
   ['trust-store', 'MAX_EXPIRED_KEYS = 1_000', 'MAX_EXPIRED_KEYS = 1'],
 ];
 
@@ -35,8 +35,8 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     patches: [
       [
         'trust-store',
-        'record.caKey !== this.#caKey || this.records.has(record.id)',
-        '(record.caKey !== this.#caKey && !this.retiredCaKeys.has(record.caKey)) || this.records.has(record.id)',
+        'record.caKey !== this.#caKey || this.#records.has(record.id)',
+        '(record.caKey !== this.#caKey && !this.#retiredCaKeys.has(record.caKey)) || this.#records.has(record.id)',
       ],
       [
         'trust-store',
@@ -53,17 +53,17 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
   },
   'a former password is accepted again': {
     violation: /returned to a former CA key/,
-    patches: [['trust-store', 'if (this.retiredCaKeys.has(caKey)) return false;', '']],
+    patches: [['trust-store', 'if (this.#retiredCaKeys.has(caKey)) return false;', '']],
   },
   'a link may lead back to a former key': {
     firstSeed: 82,
     violation: /returned to a former CA key/,
-    patches: [['trust-store', ' && !this.retiredCaKeys.has(caKey)', '']],
+    patches: [['trust-store', ' && !this.#retiredCaKeys.has(caKey)', '']],
   },
   'a rotation clears the denylist': {
     violation: /revoked key (came back|was admitted)/,
     patches: [
-      ['trust-store', 'this.records.clear();', 'this.records.clear(); this.denylist.clear();'],
+      ['trust-store', 'this.#records.clear();', 'this.#records.clear(); this.#denylist.clear();'],
     ],
   },
   'a snapshot includes the denylist': {
@@ -71,16 +71,16 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
     violation: /no admin approved/,
     patches: [
       [
-        'network-membership',
-        '...this.revocations(),',
-        "...[...this.#store.denylist].map((keyId) => this.#revoke({ name: 1, keyId }, 'removed')),",
+        'build-snapshot',
+        '...members.revocations(),',
+        "...[...members.store.denylist].map((keyId) => factory.revoke({ name: 1, keyId }, 'removed')),",
       ],
     ],
   },
   'a snapshot includes hidden keys': {
     firstSeed: 37,
     violation: /no admin approved/,
-    patches: [['network-membership', 'kept.push(chosen);', 'kept.push(...keys);']],
+    patches: [['build-snapshot', 'kept.push(chosen);', 'kept.push(...keys);']],
   },
   'a rotation forgets the void serials': {
     hasEphemeralHosts: true,
@@ -97,7 +97,7 @@ const BUGS: Readonly<Record<string, PlantedBug>> = {
   },
   'tokens survive a removal': {
     violation: /revoked token came back/,
-    patches: [['trust-store', 'this.revokedTokens.add(entry.tokenId)', '']],
+    patches: [['trust-store', 'this.#revokedTokens.add(entry.tokenId)', '']],
   },
   'a returning host gets no snapshot': {
     violation: /did not (catch up|converge)/,

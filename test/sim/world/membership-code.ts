@@ -12,37 +12,47 @@ export interface MembershipCode {
 }
 
 /** Replaces text that occurs exactly once in a module of mesh/members/. */
-export type CodePatch = readonly [
-  module: 'trust-store' | 'network-membership' | 'membership-exchange',
-  before: string,
-  after: string,
-];
+export type CodePatch = readonly [module: string, before: string, after: string];
 
 export const REAL_MEMBERSHIP_CODE: MembershipCode = { NetworkMembership, MembershipExchange };
 
 const DIRECTORY = new URL('../../../mesh/members/', import.meta.url);
 
-/** Imports a patched copy of the modules. It fails if a patch no longer applies. */
+/**
+ * Imports a copy of the patched modules, and of those that import them. It fails if a patch no
+ * longer applies.
+ */
 export async function loadPatchedCode(patches: readonly CodePatch[]): Promise<MembershipCode> {
-  const toUrl = (module: CodePatch[0]): string => {
-    // Collapse indented line breaks, so that patches do not depend on the formatter.
-    let source = readFileSync(new URL(`${module}.ts`, DIRECTORY), 'utf8')
-      .replace(/^\s*\/\/.*$/gm, '')
-      .replace(/\n\s+/g, ' ');
-    for (const [, before, after] of patches.filter(([name]) => name === module)) {
-      const parts = source.split(before);
-      assert.equal(parts.length, 2, `${module}.ts must contain this text once: ${before}`);
-      source = parts.join(after);
-    }
-    source = source.replace(/ from '(\.[^']+)';/g, (_, path: string) => {
-      const url = path === './trust-store.ts' ? toUrl('trust-store') : new URL(path, DIRECTORY);
-      return ` from '${url}';`;
+  const unused = new Set(patches);
+  const urls = new Map<string, string>();
+  const toUrl = (path: string): string => {
+    const file = new URL(path, DIRECTORY);
+    if (!path.startsWith('./')) return file.href;
+    return urls.getOrInsertComputed(path, () => {
+      // Collapse indented line breaks, so that patches do not depend on the formatter.
+      let source = readFileSync(file, 'utf8')
+        .replace(/^\s*\/\/.*$/gm, '')
+        .replace(/\n\s+/g, ' ');
+      const own = patches.filter(([module]) => path === `./${module}.ts`);
+      for (const patch of own) {
+        const [, before, after] = patch;
+        const parts = source.split(before);
+        assert.equal(parts.length, 2, `${path} must contain this text once: ${before}`);
+        source = parts.join(after);
+        unused.delete(patch);
+      }
+      const code = transformSync(source, { loader: 'ts' }).code.replace(
+        / from "(\.[^"]+)";/g,
+        (_, imported: string) => ` from "${toUrl(imported)}";`,
+      );
+      if (own.length === 0 && !code.includes(' from "data:')) return file.href;
+      return `data:text/javascript;base64,${Buffer.from(code).toString('base64')}`;
     });
-    const { code } = transformSync(source, { loader: 'ts' });
-    return `data:text/javascript;base64,${Buffer.from(code).toString('base64')}`;
   };
-  return {
-    ...(await import(toUrl('network-membership'))),
-    ...(await import(toUrl('membership-exchange'))),
+  const code = {
+    ...(await import(toUrl('./network-membership.ts'))),
+    ...(await import(toUrl('./membership-exchange.ts'))),
   };
+  assert.deepEqual([...unused], []);
+  return code;
 }
