@@ -110,10 +110,13 @@ export function buildNodeTrafficChains(host: HostRulesetInput): NftChains {
       rules: [
         `meta mark & ${direct.mask} != ${direct.value} accept`,
         `oifname "${NODE_VETH.entry}" ${node.set} accept`,
-        // The packet has missed the node veth, and so its flag and its source NAT.
-        ...['ip', 'ip6'].map(
-          (ip) =>
-            `iifname "${bridge}" meta mark & ${detour.mask} == ${detour.value} ${ip} daddr @nodes-${ip} ${drop('node-leak')}`,
+        // The packet has missed the node veth, and so its flag and its source NAT. If br_netfilter
+        // has switched it after DNAT, it has no input interface.
+        ...['ip', 'ip6'].flatMap((ip) =>
+          ['iifname', 'oifname'].map(
+            (side) =>
+              `${side} "${bridge}" meta mark & ${detour.mask} == ${detour.value} ${ip} daddr @nodes-${ip} ${drop('node-leak')}`,
+          ),
         ),
         // The client's node is not known yet, or no longer. Another machine here may have its address.
         `oifname != "${bridge}" ct direction reply ${drop('node-leak')}`,

@@ -313,13 +313,18 @@ e2e(
         const seen = await readable(async () => {
           let hasEnded = false;
           const answers = Promise.all(
-            FAMILIES.map((family) => ask(first.pod, addressOf(2, family))),
+            FAMILIES.flatMap((family) => [
+              ask(first.pod, addressOf(2, family)),
+              ask(first.pod, SERVICE[family], 80),
+            ]),
           ).finally(() => {
             hasEnded = true;
           });
-          await waitFor('the SYNs', LIMIT_MS, async () => hasEnded || (await countSyns()) === 2);
+          await waitFor('the SYNs', LIMIT_MS, async () => hasEnded || (await countSyns()) === 4);
           first.syncRoutes();
-          const expected = FAMILIES.map((family) => `node2 ${addressOf(1, family)}`);
+          const expected = FAMILIES.flatMap((family) =>
+            Array(2).fill(`node2 ${addressOf(1, family)}`),
+          );
           assert.deepEqual(await answers, expected, damage);
         });
         assert.deepEqual(seen, [], damage);
