@@ -75,8 +75,8 @@ export class PeriodicTask {
       try {
         if (dueTicks.has(task)) task.#work();
       } catch (error) {
-        // Rethrow the error on the next event loop iteration. It still crashes the process as an
-        // uncaught exception, but the remaining tasks get to run first.
+        // Rethrow the error on the next event loop iteration. It still counts as an uncaught
+        // exception, but the remaining tasks get to run first.
         setImmediate(() => {
           throw error;
         });
